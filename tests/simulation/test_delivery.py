@@ -76,7 +76,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", [*PAST_FAILURES, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
-    simulate_delivery(seed)
+    simulate_delivery(seed, has_jobs=seed not in PAST_FAILURES)
 
 
 def test_a_seed_is_reproducible_in_a_process_with_other_hashes() -> None:

@@ -92,6 +92,7 @@ async def open_relayed_job(
     visibility: str = "",
     reads_shared_actions: bool = True,
     is_dependabot: bool = False,
+    is_supplied: bool = False,
     host: Host | None = None,
     credential: str = "",
     transport: httpx.AsyncBaseTransport | None = None,
@@ -107,7 +108,9 @@ async def open_relayed_job(
     token = Token(credential, "the test") if credential else None
     recorders = job.record_push, record_edit or job.record_edit, job.withdraw_push
     grant = Grant(repository, url, git_dir, host, token, permissions, TOKEN, *recorders)
-    grant = replace(grant, reads_shared_actions=reads_shared_actions, is_dependabot=is_dependabot)
+    grant = replace(
+        grant, reads_shared_actions=reads_shared_actions, is_dependabot=is_dependabot, is_supplied=is_supplied
+    )
     git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
     base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}

@@ -3,7 +3,7 @@
 import base64
 import os
 import subprocess
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import graphql
@@ -114,7 +114,7 @@ class ReleaseForge:
     def _set_ref(self, call: RouteCall) -> Reply:
         ref = call.body.get("ref") or f"refs/{call.parameters['ref']}"
         self.git("update-ref", ref, call.body["sha"])
-        return self._describe_ref(ref)
+        return replace(self._describe_ref(ref), status=201 if call.request.method == "POST" else 200)
 
     def _describe_ref(self, ref: str) -> Reply:
         commit = self.git("for-each-ref", "--format=%(objectname)", ref)

@@ -24,6 +24,10 @@ JOB_PUSHES: Final = "job-pushes"
 EDIT_PREFIX: Final = "edit/"
 """The prefix of the keys in that topic that record edits through the API."""
 EDIT_PENDING: Final = "pending"
+EDIT_UNLISTED: Final = "unlisted"
+"""The text for a change to a release that the forge has made, but does not list among the newest ones."""
+ROUND_PREFIX: Final = "round/"
+"""The prefix of the keys in that topic by which relays recognize a loop."""
 
 
 def read_notes(peer: Peer, topic: str) -> dict[str, str]:

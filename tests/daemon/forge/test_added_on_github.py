@@ -519,7 +519,7 @@ async def test_a_deleted_release_is_distinguished_from_one_that_left_a_full_list
     del repo.releases[9]
     repo.releases += [{"id": 100 + number, "tag_name": "v1"} for number in range(2 * added)]
     await harness.poll()
-    assert [plan.payload["release"]["id"] for plan in harness.list_plans()] == ([10] if added < RECENT_ITEMS else [])
+    assert [plan.payload["release"]["id"] for plan in harness.list_plans()] == [10]
 
 
 @pytest.mark.parametrize("mode", ["added", "discovered", "both"])
@@ -609,3 +609,31 @@ async def test_settings_that_use_a_former_name_are_listed_as_problems(
     assert f"former name {old}" in values
     assert f"--repository {view.repository}" in values
     assert ("`policy.allow`" in allow, "`policy.repositories`" in policy) == (True, True)
+
+
+async def test_releases_that_are_published_between_polls_may_fill_several_pages(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in ("forge_queries", "releases"):
+        monkeypatch.setattr(f"coterie.forge.repositories.{module}.RECENT_ITEMS", 2)
+    repo = github.state.repos["acme/app"]
+    push(github, "refs/tags/v1", {CI: f"on: {{release: {{types: [published, deleted]}}}}\n{JOBS}"})
+    repo.releases += [{"id": id_, "tag_name": "v1"} for id_ in (1, 2, 3)]
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    repo.releases += [{"id": id_, "tag_name": "v1"} for id_ in range(4, 9)]
+    for _ in range(3):
+        repo.pushed_at += 1
+        await harness.poll()
+    events = [(plan.payload["release"]["id"], plan.payload["action"]) for plan in harness.list_plans()]
+    assert events == [(id_, "published") for id_ in range(4, 9)]
+
+
+async def test_comments_on_old_pull_requests_do_not_hide_a_new_closed_one(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.forge.repositories.forge_queries.RECENT_ITEMS", 1)
+    open_pull_request(github, {"b": "1"}).update(state="closed", updated_at="2030-01-01T00:00:00Z")
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    open_pull_request(github, {"b": "2"})["state"] = "closed"
+    await harness.poll()
+    assert {plan.payload["number"] for plan in harness.list_plans()} == {2}

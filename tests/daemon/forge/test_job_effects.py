@@ -1,19 +1,28 @@
 """Nothing that follows from a job's pushes is taken for a person's change."""
 
 from collections.abc import AsyncGenerator
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import httpx
 import pytest
+import trio
 
 from coterie.cluster.repository_records import OPENED_PULL, record_job_push
 from coterie.forge.hosts import parse_host
 from coterie.forge.relay.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.push_recorder import PushRecorder
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.side_effects import reject_emptying_push
+from coterie.forge.relay.upstream import Upstream
 from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.ports.relay import REPOSITORY_PATH
+from coterie.runner.service.http import Response
 from coterie.source.git.changes import NULL_SHA
 from daemon.forge.test_added_on_github import CI, open_pull_request, push
 from support.fake_forge.forge import FakeForge
@@ -233,3 +242,80 @@ async def test_a_push_that_the_forge_rejects_leaves_no_record(hosted, tmp_path):
     async with open_relayed_job(tmp_path, f"{github.url}/acme/app.git", WRITE, host=host, credential="token") as job:
         assert "frozen" in (await job.run_in_checkout(f"{COMMIT}; git push origin HEAD:new")).stdout
     assert [update.ref for update in job.withdrawn] == ["refs/heads/new"]
+
+
+@pytest.mark.parametrize(("status", "is_withdrawn"), [(403, True), (502, False)])
+@pytest.mark.parametrize("is_supplied", [False, True])
+async def test_an_http_error_withdraws_a_record_only_if_it_is_a_rejection(
+    tmp_path, hosted, monkeypatch, status, is_withdrawn, is_supplied
+):
+    _, github = hosted
+    host, send = parse_host("", github.get_environment()), Upstream._send
+
+    async def fail(upstream, method, url, headers, body):
+        if method == "POST" and url.endswith("receive-pack"):
+            return Response(status)
+        return await send(upstream, method, url, {**headers, "authorization": "Bearer token"}, body)
+
+    monkeypatch.setattr(Upstream, "_send", fail)
+    options = {"host": host, "credential": "token", "is_supplied": is_supplied}
+    async with open_relayed_job(tmp_path, f"{github.url}/acme/app.git", WRITE, **options) as job:
+        result = await job.run_in_checkout(f"{COMMIT}; git push origin HEAD:new")
+    assert [update.ref for update in job.pushes] == ["refs/heads/new"], result.stdout
+    assert job.withdrawn == (job.pushes if is_withdrawn else [])
+
+
+async def test_the_record_of_a_slow_push_is_renewed(local, autojump_clock):
+    [view], records = local.service.list_repositories(), job_pushes.OpenRecords()
+    recorder = PushRecorder(local.peer, view.id)
+    await recorder.record(RefUpdate(MAIN, "a" * 40, "b" * 40))
+    assert not records.list_overdue(local.peer, view.id)
+    local.node.peer_harness.wall_ms += 1
+    with trio.move_on_after(1.1 * job_pushes.OUTCOME_S_MAX):
+        await recorder.keep_renewing()
+    assert not records.list_overdue(local.peer, view.id)
+    await trio.sleep(job_pushes.OUTCOME_S_MAX)
+    assert records.list_overdue(local.peer, view.id)
+
+
+async def test_a_person_can_close_a_pull_request_whose_base_a_job_has_recreated(hosted, monkeypatch):
+    harness, github = hosted
+    pull, main = open_pull_request(github, {"b": "1"}), github.state.repos["acme/app"].commit
+    await add(harness, github)
+    await record(harness, MAIN, main, "")
+    await record(harness, MAIN, "", main)
+    monkeypatch.setattr(job_pushes, "OUTCOME_S_MAX", 0.0)
+    assert await poll(harness) == []
+    pull["state"] = "closed"
+    github.state.repos["acme/app"].pushed_at += 1
+    assert await poll(harness) == [(1, "closed")]
+
+
+def build_gitea_rules(documents):
+    def respond(request):
+        document = documents.get(request.url.path.removeprefix("/api/v1/repos/acme/app"))
+        return httpx.Response(404 if document is None else 200, json=document)
+
+    host, http = parse_host("codeberg.org", {}), httpx.AsyncClient(transport=httpx.MockTransport(respond))
+    return RefRules(Mock(host=host, credential=None, repository=Mock(full_name="acme/app")), http, Path())
+
+
+@pytest.mark.parametrize(
+    ("message", "is_denied"),
+    [("Reopens #1", True), ("reopened: acme/app!01", True), ("Reopens #2", False), ("Reopens #3, see #1", False)],
+)
+async def test_a_jobs_commit_cannot_reopen_a_pull_request(message, is_denied):
+    own = {"full_name": "acme/app", "private": True}
+    rules = build_gitea_rules({"": own, "/pulls/1": {"state": "closed"}, "/pulls/2": MERGED})
+    with pytest.raises(RelayError, match="cannot reopen pull request #1") if is_denied else nullcontext():
+        await rules.check_messages(message)
+
+
+@pytest.mark.parametrize("detects_merges", [False, True])
+async def test_a_job_cannot_make_gitea_mark_a_pull_request_as_merged(bare, detects_merges):
+    main, side = bare.git("rev-parse", "main"), {"repo": {"id": 1, "full_name": "acme/app"}}
+    bare.git("update-ref", "refs/heads/topic", "refs/pull/1/head")
+    pull = {"number": 1, "state": "open", "head": {"ref": "topic", **side}, "base": {"ref": "main", **side}}
+    rules = build_gitea_rules({"": {"autodetect_manual_merge": detects_merges}, "/pulls": [pull]})
+    with pytest.raises(RelayError, match="mark it as merged") if detects_merges else nullcontext():
+        await reject_emptying_push(rules, [RefUpdate("refs/heads/topic", "", main)], Quarantine(bare.directory))

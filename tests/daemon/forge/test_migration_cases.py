@@ -4,10 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.cluster.repository_records import record_job_push
 from coterie.forge.migration.catch_up import CatchUp
 from coterie.forge.migration.pushing_steps import appears_to_push
-from coterie.forge.repositories import loops
 from coterie.forge.repositories.forge_actions import _read_run
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.sync.poller import DiscoveryRules
@@ -195,36 +193,6 @@ async def test_the_shadow_run_of_a_release_is_compared(world: World) -> None:
 def test_gitea_lists_a_run_under_the_name_of_its_webhook() -> None:
     run = _read_run({"path": "ci.yml@refs/pull/1/head", "event": "pull_request_sync", "status": "queued"})
     assert (run.file, run.event, run.seconds) == ("ci.yml", "pull_request", None)
-
-
-@pytest.mark.parametrize(
-    ("run", "delay", "is_loop"),
-    [
-        ({}, 0, True),
-        ({"status": "in_progress", "conclusion": None}, 100, True),
-        ({}, 100, False),  # the forge's run takes 90 s
-        ({"status": "waiting", "conclusion": None}, 100, False),
-        ({"event": "schedule"}, 0, False),
-    ],
-    ids=["loop", "slow loop", "later", "awaiting approval", "scheduled bot"],
-)
-async def test_only_a_loop_between_the_two_sides_is_stopped(world: World, monkeypatch, run, delay, is_loop) -> None:
-    monkeypatch.setattr(loops, "ROUNDS_MAX", 2)
-    view = await world.harness.service.add(world.url, "", "", None, files=("deploy.yml",))
-    for number in range(2):
-        before, after = world.repo.commit, world.github.state.push("acme/app", {"stamp": str(number)}).commit
-        await record_job_push(world.harness.peer, view.id, "refs/heads/main", before, after)
-        world.repo.start_actions("push", after, "windows.yml")
-        world.repo.runs[-1] |= run
-        world.github.state.pushes += delay
-        world.github.state.push("acme/app", {"reply": str(number)})
-        await world.harness.poll()
-    if is_loop:
-        world.github.state.push("acme/app", {"fix": "1"})
-        await world.harness.poll()
-    steps = [plan.plan.jobs[0].steps[0] for plan in world.harness.list_plans()]
-    expected = [False, True, False] if is_loop else [False, False]
-    assert ["stopped a loop" in (step.name or "") for step in steps] == expected
 
 
 async def test_pushes_are_recognized_in_steps_scripts_and_local_actions(tmp_path) -> None:

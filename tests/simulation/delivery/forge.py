@@ -85,6 +85,10 @@ class ModelForge:
         self.is_actions_enabled = False
         self.actions_commits: set[str] = set()
         """The pushed commits that the forge's own Actions have run."""
+        self.job_commits: set[str] = set()
+        """The commits that only a job has pushed. They need no run."""
+        self.actions_runs: dict[str, Document] = {}
+        """The run that the forge lists for a commit."""
         self.on_change: Callable[[Document], None] = lambda payload: None
         self.on_permission_read: Callable[[str], None] = lambda machine: None
         self.responses: list[Document] = []
@@ -233,7 +237,11 @@ class ModelForge:
             case ["actions", "permissions"]:
                 return {"enabled": True}
             case ["actions", *_, "runs"]:
-                return {"workflow_runs": []}
+                return {
+                    "workflow_runs": [self.actions_runs[commit]]
+                    if (commit := params.get("head_sha")) in self.actions_runs
+                    else []
+                }
             case ["branches" | "rules" | "branch_protections", *_]:
                 return []
             case ["users", _]:

@@ -180,7 +180,7 @@ class DeliveryChecker:
         for subject, changes in self._forge.history.items():
             rivals = [run.id for run, trigger in runs if trigger.subject != subject]
             valid = [(run, item) for run, item in runs if item.subject == subject and not run.invalidation]
-            commit = changes[-1].commit
+            commit = "" if changes[-1].commit in self._forge.job_commits else changes[-1].commit
             for workflow in filter(self._workflows.__contains__, list_expected_workflows(subject) if commit else ()):
                 own = [(run, item.commit) for run, item in valid if item.workflow == workflow and not item.slot]
                 if subject == MAIN and commit == changes[0].commit and not own:

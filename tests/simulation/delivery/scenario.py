@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import fields, replace
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -9,6 +10,7 @@ import trio
 
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from simulation.delivery.forge import FORK, MAIN, Document, ModelForge, Outage
+from simulation.delivery.jobs import push_as_jobs_and_people
 from simulation.delivery.workflows import RELEASE
 from simulation.delivery.world import READY_S, World
 from simulation.faults import Fault, Pause
@@ -27,13 +29,16 @@ WORKFLOW_SETS: Final = (
 )
 
 
-def simulate_delivery(seed: int, *, is_basic: bool = False) -> World:
+def simulate_delivery(seed: int, *, is_basic: bool = False, has_jobs: bool = True) -> World:
     """Simulate one seed. Raise CheckFailed if an invariant is violated.
 
-    With `is_basic`, there are no releases, dispatches or forks. These draw from their own random numbers.
+    With `is_basic`, there are no releases, dispatches or forks. These draw from their own random numbers, as do the
+    pushes of jobs that some seeds have if `has_jobs`.
     """
     world = build_world(seed, () if is_basic else ("publish", "manual"))
     world.founders_tasks = [] if is_basic else [world.approve_forks]
+    if has_jobs and not is_basic and (rng := Random(f"{seed}/delivery/jobs")).random() < 0.3:
+        world.founders_tasks.append(partial(push_as_jobs_and_people, world, rng, END_S - 10))
 
     async def run_scene(world: World) -> None:
         if not is_basic:

@@ -3,16 +3,19 @@
 import json
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
 
+import httpx
+
 from coterie.forge.relay.api_routes import ApiRoute, RouteKind, find_route
 from coterie.forge.relay.api_writes import Fields, WriteChecker
 from coterie.forge.relay.dependabot_rules import deny_to_dependabot
 from coterie.forge.relay.edit_recording import EditRecorder
+from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import MERGE_DENIED, RelayError, build_permission_error
 from coterie.forge.relay.issue_rules import authorize_issue_read
 from coterie.forge.relay.ref_names import find_own_branch
@@ -105,8 +108,18 @@ class ApiRelay:
         self, method: str, path: str, fields: Fields, send: Callable[[Fields], Awaitable[Response]]
     ) -> Response:
         """Check a write, make it by calling `send` with the checked fields, and record it. Raise as `handle` does."""
-        checked = await WriteChecker(self.rules).check(self._require_route(method, path).kind, method, path, fields)
-        return await EditRecorder(self.rules).forward(path, checked, partial(send, checked))
+        grant, recorded = self.rules.grant, list[RefUpdate]()
+
+        async def record_push(update: RefUpdate) -> None:
+            recorded.append(update)
+            await grant.record_push(update)
+
+        checker = WriteChecker(replace(self.rules, grant=replace(grant, record_push=record_push)))
+        checked = await checker.check(self._require_route(method, path).kind, method, path, fields)
+        response = await EditRecorder(self.rules).forward(path, checked, partial(send, checked))
+        if httpx.codes.is_client_error(response.status):
+            await self.rules.withdraw(recorded)
+        return response
 
     def _require_route(self, method: str, path: str) -> ApiRoute:
         route = find_route(method, path)

@@ -27,7 +27,7 @@ from coterie.forge.relay.ref_names import (
     resembles_commit,
 )
 from coterie.forge.relay.ref_rules import WORKFLOWS_DENIED, RefRules
-from coterie.forge.relay.side_effects import reject_empty_pull_request
+from coterie.forge.relay.side_effects import reject_empty_pull_request, wait_for_tag
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 Fields = Mapping[str, Any]
@@ -140,6 +140,8 @@ class WriteChecker:
                 # The forge uses the stored target if the tag is deleted in the meantime.
                 is_safe = not given_target and await _is_safe_target(copy, target)
                 pinned = "" if is_safe else await _require_commit(copy, TAG + tag)
+                if is_draft and (tag != stored.get("tag_name") or not stored.get("draft")):
+                    await wait_for_tag(self.rules, tag, await copy.find_commit(TAG + tag))
             else:
                 pinned = await _require_commit(copy, target)
                 check = self.rules.check if is_draft else self.rules.authorize  # a draft has no tag yet

@@ -18,6 +18,7 @@ import trio
 
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
+    EDIT_UNLISTED,
     RELEASES,
     build_commit_edit_key,
     build_job_push_key,
@@ -74,6 +75,7 @@ class EditRecorder:
         Its ID is not known in advance, so it is announced by its parent. The announcement stays if the outcome is open.
         """
         grant, ref = self.rules.grant, BRANCH + branch
+        await grant.require_no_loop()
         announcement = build_commit_edit_key(ref, secrets.token_hex(4))
         async with self._suspend_ref(ref):
             await grant.record_edit(announcement, await self._read_head(branch))
@@ -144,6 +146,8 @@ class EditRecorder:
             ]
 
         async def record() -> None:
+            if httpx.codes.is_success(status) and not found:
+                await grant.record_edit(announcement, EDIT_UNLISTED)
             before, after = (
                 {int(item["id"]): describe_release(item) for item in items} for items in (found, await read_releases())
             )
@@ -151,10 +155,10 @@ class EditRecorder:
                 old, new = (build_release_version(id_, states.get(id_, "")) for states in (before, after))
                 if old != new:
                     await grant.record_push(RefUpdate(RELEASES, old, new))
-            if before != after or is_answered:
+            if before != after or httpx.codes.is_client_error(status) or (found and httpx.codes.is_success(status)):
                 await grant.record_edit(announcement, "")
 
-        found, is_answered = await read_releases(), False
+        found, status = await read_releases(), 0
         # The release's commit may be a fork's, so it must start nothing even if its outcome is never recorded.
         name = str(tag or (found[0]["tag_name"] if found else ""))
         announcement = build_release_edit_key(name, secrets.token_hex(4))
@@ -162,10 +166,7 @@ class EditRecorder:
             await grant.record_edit(announcement, EDIT_PENDING)
             try:
                 response = await forward()
-                # A new release that is not listed yet, or a server error, leaves the outcome open.
-                is_answered = httpx.codes.is_client_error(response.status) or (
-                    bool(found) and httpx.codes.is_success(response.status)
-                )
+                status = response.status
                 return response
             finally:
                 await _finish(record)

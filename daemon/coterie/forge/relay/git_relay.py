@@ -15,7 +15,6 @@ from tempfile import TemporaryFile
 from typing import IO, Final
 
 import httpx
-import structlog
 import trio
 
 from coterie.forge.relay.git_protocol import (
@@ -34,7 +33,7 @@ from coterie.forge.relay.git_protocol import (
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.side_effects import reject_release_changes
+from coterie.forge.relay.side_effects import reject_emptying_push, reject_release_changes
 from coterie.forge.relay.upstream import Upstream
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
 from coterie.source.git.git_command import GitFailed
@@ -47,12 +46,11 @@ FETCH, PUSH = "git-upload-pack", "git-receive-pack"
 REPORT_BYTES_MAX: Final = 256 * 1024
 """How much of the answer to a push is searched for rejections."""
 STOP_S_MAX: Final = 5.0
+_REJECTIONS: Final = ("error: failed to push some refs", "error: atomic push failed")
 _SERVER_CONFIG: Final = (
     *("uploadpack.allowAnySHA1InWant=true", "uploadpack.allowFilter=true"),
     *("receive.advertisePushOptions=false", "receive.autogc=false"),
 )
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,11 +86,19 @@ class GitRelay:
         url = str(httpx.URL(grant.url).copy_with(path=request.path.removesuffix(path)))
         if not has_token or (request.method, path) != ("POST", f"/{PUSH}"):
             return await self.upstream.forward(request, url, path, authorization)
-        body = await self._spool(request)
+        body, push = await self._spool(request), PushRequest((), ())
         with suppress(BadMessage):  # the server decides about pushes that the relay cannot parse
-            for update in read_push_request(body).updates[:UPDATES_MAX]:
-                await grant.record_push(update)
-        return await self.upstream.forward(request, url, path, authorization, *_rewind(body, 0))
+            push = read_push_request(body)
+        recorded = push.updates[:UPDATES_MAX]
+        if any(update.new for update in recorded):
+            try:
+                await grant.require_no_loop()
+            except RelayError as error:
+                return _build_result(PUSH, encode_report(push, str(error)))
+        for update in recorded:
+            await grant.record_push(update)
+        response = await self.upstream.forward(request, url, path, authorization, *_rewind(body, 0))
+        return await self._withdraw_rejected(push, recorded, response)
 
     async def _forward(
         self,
@@ -127,9 +133,10 @@ class GitRelay:
             async with self.rules.open_copy() as copy:
                 if any(update.new for update in push.updates):
                     await copy.import_pack(body)
+                await reject_emptying_push(self.rules, push.updates, copy)
                 recorded = await self.rules.authorize(push.updates, copy)
                 if grant.host is None and not grant.url.startswith("/"):
-                    await self._push_copy(push, copy)
+                    await self._push_copy(push, recorded, copy)
                     return _build_result(PUSH, encode_report(push))
         except (RelayError, GitFailed, UserError) as error:
             return _build_result(PUSH, encode_report(push, str(error)))
@@ -141,8 +148,15 @@ class GitRelay:
             response = _build_result(PUSH, await self._start_git(PUSH, grant.git_dir, body))
         else:
             content, headers = _rewind(body, start)
-            headers["accept-encoding"] = "identity"
             response = await self._forward(request.with_query(""), f"/{PUSH}", content, headers)
+        return await self._withdraw_rejected(push, recorded, response)
+
+    async def _withdraw_rejected(
+        self, push: PushRequest, recorded: Sequence[RefUpdate], response: Response
+    ) -> Response:
+        """Return the response for the job. A server error leaves the outcome open, and the records to the pollers."""
+        if httpx.codes.is_client_error(response.status) or httpx.codes.is_redirect(response.status):
+            await self.rules.withdraw(recorded)
         if response.status != httpx.codes.OK or not isinstance(response.body, AsyncIterator):
             return response
         answer = self._watch_report(push, recorded, response.body)
@@ -158,17 +172,18 @@ class GitRelay:
             if refs is None and len(received) < REPORT_BYTES_MAX:
                 received += chunk
                 refs = find_rejected_refs(push, received) if received.endswith(FLUSH) else None
-                if rejected := [update for update in recorded if refs and update.ref in refs]:
-                    try:
-                        await self.rules.withdraw(rejected)
-                    except (GitFailed, UserError, OSError) as error:  # the job must still get the report
-                        log.warning("cannot withdraw the record of a rejected push", reason=str(error))
+                await self.rules.withdraw([update for update in recorded if refs and update.ref in refs])
             yield chunk
 
-    async def _push_copy(self, push: PushRequest, copy: Quarantine) -> None:
+    async def _push_copy(self, push: PushRequest, recorded: Sequence[RefUpdate], copy: Quarantine) -> None:
         leases = (f"--force-with-lease={update.ref}:{update.old}" for update in push.updates)
         refspecs = (f"{update.new}:{update.ref}" for update in push.updates)
-        await copy.run_git("push", "--quiet", "--atomic", *leases, "--", self.rules.grant.url, *refspecs)
+        try:
+            await copy.run_git("push", "--quiet", "--atomic", *leases, "--", self.rules.grant.url, *refspecs)
+        except GitFailed as error:
+            if str(error).startswith(_REJECTIONS):  # after a lost connection, the server may still make the updates
+                await self.rules.withdraw(recorded)
+            raise
 
     async def _spool(self, request: HttpRequest) -> IO[bytes]:
         """Return an unbuffered temporary file with the decompressed body."""
@@ -231,10 +246,10 @@ async def _read_stream(prefix: bytes, stream: trio.abc.ReceiveStream) -> AsyncGe
 
 
 def _rewind(body: IO[bytes], start: int) -> tuple[AsyncIterator[bytes], dict[str, str]]:
-    """Return the content of a spooled body from `start` on, and the headers that describe it."""
+    """Return the content of a spooled body from `start` on, and headers that also keep the answer readable."""
     size = body.seek(0, os.SEEK_END) - start
     body.seek(start)
-    return _read_file(body), {"content-length": str(size), "content-encoding": ""}
+    return _read_file(body), {"content-length": str(size), "content-encoding": "", "accept-encoding": "identity"}
 
 
 async def _read_file(file: IO[bytes]) -> AsyncIterator[bytes]:

@@ -45,6 +45,10 @@ class CreatedCommits:
         return commit in self._ids
 
 
+async def _allow_push() -> None:
+    pass
+
+
 @dataclass(frozen=True, slots=True)
 class Grant:
     """A job's access to its repository.
@@ -66,6 +70,8 @@ class Grant:
     """Records an edit whose outcome is not known in advance. See `record_job_edit`."""
     withdraw_push: Callable[[RefUpdate], Awaitable[None]]
     """Undoes `record_push` for a change that was certainly not made."""
+    require_no_loop: Callable[[], Awaitable[None]] = _allow_push
+    """Raises RelayError if a push would continue a loop. See `loops.py`."""
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
     reads_shared_actions: bool = False

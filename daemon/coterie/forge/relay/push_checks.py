@@ -80,6 +80,15 @@ class Quarantine:
             raise GitFailed(f"{update.ref} must point to a commit")
         return RefUpdate(update.ref, old or current, new)
 
+    async def has_update(self, update: RefUpdate) -> bool:
+        """Return whether a ref has made a peeled update, and has at most advanced since."""
+        current, [new] = (await self.peel(RefUpdate(update.ref, "", ""))).old, await self.resolve([update.new or "-"])
+        if not update.new or not current:
+            return current == update.new
+        if current == update.old or not new:
+            return False
+        return not await self.run_git("rev-list", "--max-count=1", new, "--not", current)
+
     async def classify(self, update: RefUpdate) -> set[str]:
         """Return the types of those rules of GitHub that forbid this peeled update of a branch, but not every one."""
         if not update.new or not update.ref.startswith(BRANCH):

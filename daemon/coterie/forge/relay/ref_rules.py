@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Final
 
 import httpx
+import structlog
 
 from coterie.forge.api import GitHubApi
-from coterie.forge.relay.closing_keywords import reject_foreign_closing
+from coterie.forge.relay.closing_keywords import reject_foreign_closing, reject_reopening
 from coterie.forge.relay.dependabot_rules import authorize_dependabot_ref
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant, RelayError
@@ -18,9 +19,13 @@ from coterie.forge.relay.push_checks import Quarantine, open_quarantine
 from coterie.forge.relay.ref_names import BRANCH, TAG, is_valid_ref
 from coterie.forge.tokens import build_git_authorization
 from coterie.source.git.anonymous import build_authorization_environment
+from coterie.source.git.git_command import GitFailed
+from coterie_protocols.errors import UserError
 
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
 _WRITABLE: Final = (BRANCH, TAG, "refs/notes/")
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,19 +71,25 @@ class RefRules:
         """
         # The record of an update that changes nothing would replace that of the push which moved the ref there.
         changes = [update for update in await self.check(updates, copy) if update.old != update.new]
+        if any(update.new for update in changes):
+            await self.grant.require_no_loop()
         for update in changes:
             await self.grant.record_push(update)
         return changes
 
     async def withdraw(self, rejected: Sequence[RefUpdate]) -> None:
-        """Withdraw the records of rejected updates. Raise GitFailed or UserError on failure.
+        """Withdraw the records of updates that the server has rejected. After a failure, they expire instead.
 
-        A record stays if its ref has moved, because the update may have lost to the identical one of another job.
+        A record stays if its ref has the update, which may have lost to the identical one of another job.
         """
-        async with self.open_copy() as copy:
+        try:
+            if rejected and not self.grant.is_supplied:  # the relay has no credential of its own for that server
+                async with self.open_copy() as copy:
+                    rejected = [update for update in rejected if not await copy.has_update(update)]
             for update in rejected:
-                if (await copy.peel(RefUpdate(update.ref, "", ""))).old == update.old:
-                    await self.grant.withdraw_push(update)
+                await self.grant.withdraw_push(update)
+        except (GitFailed, UserError, OSError) as error:  # the job must still get the server's answer
+            log.warning("cannot withdraw the record of a rejected push", reason=str(error))
 
     async def check(self, updates: Sequence[RefUpdate], copy: Quarantine) -> list[RefUpdate]:
         """Check updates whose objects are in `copy`, and return them peeled. Raise GitFailed on failure."""
@@ -95,9 +106,10 @@ class RefRules:
         return peeled
 
     async def check_messages(self, messages: str) -> None:
-        """Deny commit messages that would act on another repository."""
+        """Deny commit messages that would act on another repository, or start a pull request's workflows."""
         if self.grant.host is not None:
             await reject_foreign_closing(self.create_api(), self.grant.repository.full_name, messages)
+            await reject_reopening(self.create_api(), self.grant.repository.full_name, messages)
 
     async def require_unprotected(self, update: RefUpdate, kinds: Container[str] = ()) -> None:
         """Deny a change to a protected branch or tag, even if the relay's credential would be allowed to make it.

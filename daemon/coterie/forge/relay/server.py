@@ -22,9 +22,11 @@ from coterie.forge.app_key import AppKey, Installation
 from coterie.forge.relay.connection import RelayConnection
 from coterie.forge.relay.grant import CreatedCommits, Grant, RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.loops import LoopGuard, find_detection_time
 from coterie.forge.relay.push_recorder import PushRecorder
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.repositories.forge_actions import ForgeActions, ForgeRun
 from coterie.forge.repositories.git import GitRepository
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
@@ -79,7 +81,7 @@ class RelayServer:
         try:
             with trio.move_on_after(HANDSHAKE_S_MAX) as handshake:
                 request = await receive_message(stream, RelayRequest)
-                grant = await self._authorize(member, request)
+                grant, pushes = await self._authorize(member, request)
             if handshake.cancelled_caught:
                 return
             remote = _strip_credentials(grant.url)
@@ -97,11 +99,15 @@ class RelayServer:
                     grant = replace(grant, credential=installation.token)
                 await send_message(stream, reply)
                 rules = RefRules(grant, http, self.staging_dir)
-                await RelayConnection(rules, lambda: self._find_task(member, request) is not None).serve(stream)
+                connection = RelayConnection(rules, lambda: self._find_task(member, request) is not None)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(pushes.keep_renewing)
+                    await connection.serve(stream)
+                    nursery.cancel_scope.cancel()
         except (RelayError, UserError, BadMessage) as error:
             await send_message(stream, RelayReply(problem=str(error)))
 
-    async def _authorize(self, member: PeerId, request: RelayRequest) -> Grant:
+    async def _authorize(self, member: PeerId, request: RelayRequest) -> tuple[Grant, PushRecorder]:
         run, task = await self._wait_for_task(member, request)
         provenance = self.peer.replica.coterie.repositories.get_provenance(run)
         access = await self.find_access(provenance.repository_id) if provenance else None
@@ -111,16 +117,16 @@ class RelayServer:
         assert run.submission is not None
         git, origin = submission.git.with_provenance(provenance), get_declared_origin(run.submission.op.facts)
         authority = derive_authority(submission.event, submission.payload, git, declared_origin=origin)
-        pushes = PushRecorder(self.peer, repository.id)
-        recorders = pushes.record, partial(record_job_edit, self.peer, repository.id), pushes.withdraw
+        pushes = PushRecorder(self.peer, repository.id, self._build_guard(access, run, git.actor))
+        record_edit = partial(record_job_edit, self.peer, repository.id)
+        recorders = pushes.record, record_edit, pushes.withdraw, pushes.require_no_loop
         if request.is_supplied:
             is_directory = access.url.startswith("/")
             url = await GitRepository(access.git_dir).read_origin_url() if is_directory else access.url
             if authority.token != "read" and url.startswith(("http://", "https://")):
                 url = _strip_credentials(url)
-                return Grant(
-                    repository, url, access.git_dir, None, None, {}, request.token, *recorders, is_supplied=True
-                )
+                grant = Grant(repository, url, access.git_dir, None, None, {}, request.token, *recorders)
+                return replace(grant, is_supplied=True), pushes
         if not access.allows_job_token or (request.is_supplied and not access.url.startswith("/")):
             raise RelayError(NO_ACCESS)
         default = authority.get_default_permissions(repository.default_permissions)
@@ -129,13 +135,25 @@ class RelayServer:
         grant = Grant(
             repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, *recorders
         )
-        return replace(
+        grant = replace(
             grant,
             reads_shared_actions=authority.reads_shared_actions,
             is_dependabot=authority.origin == "dependabot",
             reports_redirects=request.reports_redirects,
             created_commits=self._created.get(request.claim) or self._created.put(request.claim, CreatedCommits()),
         )
+        return grant, pushes
+
+    def _build_guard(self, access: RepositoryAccess, run: Run, actor: str) -> LoopGuard | None:
+        host, repository = access.host, access.repository
+        if host is None or (detected_s := find_detection_time(self.peer, run)) is None:
+            return None
+
+        async def list_runs(commit: str) -> list[ForgeRun] | None:
+            async with http_client() as http:
+                return await ForgeActions(GitHubApi(host, access.token, http), repository.full_name).list_runs(commit)
+
+        return LoopGuard(self.peer, repository.id, actor, detected_s, list_runs)
 
     async def _wait_for_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec]:
         with self.peer.changes.watch() as changes, trio.move_on_after(CLAIM_WAIT_S_MAX):

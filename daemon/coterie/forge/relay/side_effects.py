@@ -10,8 +10,13 @@ from urllib.parse import quote
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.protection import fetch_optional
+from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_names import BRANCH, TAG
 from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.repositories.forge_queries import list_pull_requests
+from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
+from coterie.forge.repositories.pushers import PusherFinder
+from coterie.source.git.changes import NULL_SHA
 
 
 async def reject_release_changes(rules: RefRules, updates: Sequence[RefUpdate]) -> None:
@@ -47,3 +52,31 @@ async def reject_empty_pull_request(rules: RefRules, base: str, head: str) -> No
         tip, commit = await copy.read_ref(BRANCH + base), await copy.find_commit(head)
         if tip and commit and not await copy.run_git("rev-list", "--max-count=1", commit, "--not", tip):
             raise RelayError(f"No commits between {base} and {head[:7]}", 422)  # actions look for GitHub's wording
+
+
+async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
+    """Deny a push after which the forge would mark a pull request as merged, because its base has all its commits.
+
+    Raise RelayError, ApiError or GitFailed.
+    """
+    host, full_name = rules.grant.host, rules.grant.repository.full_name
+    if host is None or host.kind == "github":
+        return
+    moves = [await copy.peel(update) for update in updates if update.new and update.ref.startswith(BRANCH)]
+    resets = {item.ref: item.new for item in moves if item.old and await copy.is_on_branch_or_tag(item.new)}
+    api = rules.create_api()
+    if not resets or not (await api.get(f"/repos/{full_name}")).json_object().get("autodetect_manual_merge"):
+        return
+    for pull in await list_pull_requests(api, full_name) or ():
+        head = "" if pull["state"] != "open" or is_from_fork(pull) else resets.get(BRANCH + get_head_branch(pull), "")
+        if head and await copy.has_update(RefUpdate(BRANCH + pull["base"]["ref"], "", head)):
+            raise RelayError(
+                f"this push leaves no commits in pull request #{pull['number']}, so the forge would mark it as merged; "
+                "close the pull request first, or delete its branch"
+            )
+
+
+async def wait_for_tag(rules: RefRules, tag: str, commit: str) -> None:
+    """Wait until the forge has processed the push of a tag, which publishes any draft for it. May raise ApiError."""
+    if rules.grant.host is not None and rules.grant.host.kind != "github":
+        await PusherFinder(rules.create_api(), rules.grant.repository.full_name, {}).find(TAG + tag, NULL_SHA, commit)

@@ -20,7 +20,6 @@ from coterie.forge.repositories.commit_files import pack_commit, read_workflow_f
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
-from coterie.forge.repositories.loops import require_no_loop
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import read_commit
@@ -150,7 +149,6 @@ class CommitWorkflows:
         files = await self.read_files(event.commit)
         if isinstance(error := _parse(path, files[path]), UserError):
             raise error.with_traceback(None)
-        await require_no_loop(self.starter.peer, self.subscription, self.git, event)
         source, request = await self._archive_commit(event.commit, event.ref), self.build_request(path, files, event)
         if earlier:
             number = self.get_next_number(request) + earlier

@@ -12,6 +12,8 @@ from coterie.forge.rest_source import NOT_FOUND
 OPEN_PULL_REQUESTS_MAX: Final = 1000
 NEW_CLOSED_PULL_REQUESTS_MAX: Final = 1000
 """The number of pull requests that may be both opened and closed between two polls."""
+RELEASES_MAX: Final = 1000
+"""The number of releases that may be created between two polls."""
 RECENT_ITEMS: Final = 20
 """The number of closed pull requests and releases that every poll reads."""
 BATCH_SIZE: Final = 100
@@ -134,7 +136,7 @@ def _parse_node(node: Document) -> RepositoryStatus:
 async def list_pull_requests(
     api: GitHubApi, full_name: str, is_new: Callable[[Document], bool] = lambda _: False
 ) -> list[Document] | None:
-    """Return the open pull requests and the most recently updated closed ones, or None after a 404.
+    """Return the open pull requests and the most recently created closed ones, or None after a 404.
 
     The list of closed ones continues until a page has none that `is_new`. Raise ApiError on any other failure.
     """
@@ -143,7 +145,10 @@ async def list_pull_requests(
     pages = OPEN_PULL_REQUESTS_MAX // PAGE_ITEMS[api.host.kind]
     opened = await _list(api, path, {"state": "open", **newest}, pages)
     closed_pages = NEW_CLOSED_PULL_REQUESTS_MAX // RECENT_ITEMS
-    closed = await _list(api, path, {"state": "closed", **newest, **_limit_page(api)}, closed_pages, is_new)
+    # Both forges sort by creation by default, so comments on old pull requests cannot displace new ones.
+    closed = await _list(
+        api, path, {"state": "closed", **_limit_page(api)}, closed_pages, lambda page: any(map(is_new, page))
+    )
     return None if opened is None or closed is None else [*opened, *closed]
 
 
@@ -157,18 +162,18 @@ async def fetch_pull_request(api: GitHubApi, full_name: str, number: int) -> Doc
         return None
 
 
-async def list_releases(api: GitHubApi, full_name: str) -> list[Document] | None:
-    """Return the newest releases, or None after a 404. Raise ApiError on any other failure."""
-    return await _list(api, f"/repos/{full_name}/releases", _limit_page(api))
+async def list_releases(
+    api: GitHubApi, full_name: str, needs_more: Callable[[Sequence[Document]], bool] = lambda _: False
+) -> list[Document] | None:
+    """Return the newest releases, and another page while the last one `needs_more`.
+
+    Return None after a 404. Raise ApiError on any other failure.
+    """
+    return await _list(api, f"/repos/{full_name}/releases", _limit_page(api), RELEASES_MAX // RECENT_ITEMS, needs_more)
 
 
-async def list_more_releases(api: GitHubApi, full_name: str) -> list[Document] | None:
-    """Like `list_releases`, but at least twice as many. The second page is for a forge that limits the page size."""
-    return await _list(api, f"/repos/{full_name}/releases", _limit_page(api, factor=2), pages_max=2)
-
-
-def _limit_page(api: GitHubApi, factor: int = 1) -> dict[str, int]:
-    return {"per_page" if api.host.kind == "github" else "limit": factor * RECENT_ITEMS}
+def _limit_page(api: GitHubApi) -> dict[str, int]:
+    return {"per_page" if api.host.kind == "github" else "limit": RECENT_ITEMS}
 
 
 async def _list(
@@ -176,11 +181,11 @@ async def _list(
     path: str,
     params: Mapping[str, str | int],
     pages_max: int = 1,
-    is_wanted: Callable[[Document], bool] = lambda _: True,
+    needs_more: Callable[[Sequence[Document]], bool] = lambda _: True,
 ) -> list[Document] | None:
     """Return the first pages of a list, or None after a 404, which does not mean that the items are gone.
 
-    The list also ends with a page on which no item `is_wanted`.
+    The list also ends with a page for which `needs_more` is false.
     Gitea responds with 404 if the repository is empty or disables the feature, and some proxies while a forge restarts.
     """
     items: list[Document] = []
@@ -189,7 +194,7 @@ async def _list(
             async for page in pages:
                 with page.read() as document:
                     page_items = list(map(dict, document or ()))
-                    is_last = bool(page_items) and not any(map(is_wanted, page_items))
+                    is_last = bool(page_items) and not needs_more(page_items)
                 items += page_items
                 if is_last or not (pages_max := pages_max - 1):
                     break

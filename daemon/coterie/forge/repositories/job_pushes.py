@@ -1,12 +1,17 @@
 """Recognition of the pushes and pull request edits that jobs made with their own token, which start no workflows."""
 
+import re
 from dataclasses import dataclass, field
 from typing import Final
+
+import trio
 
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
     EDIT_PREFIX,
+    EDIT_UNLISTED,
     JOB_PUSHES,
+    RELEASES,
     build_commit_edit_key,
     build_job_push_key,
     build_release_edit_key,
@@ -22,7 +27,35 @@ from coterie_protocols.scheduling.repositories import build_topic
 RETENTION_MS: Final = 86_400_000
 EDIT_MS_MAX: Final = 60_000
 """How long a poller waits for the outcome of an edit. The relay may have crashed."""
+OUTCOME_S_MAX: Final = 300.0
+"""How long a forge may take to show a job's change after the relay has last vouched for it."""
 _HANDLED: Final = "handled "
+_REF_KEY: Final = re.compile(rf"(?:{EDIT_PREFIX})?[0-9a-f]{{16}}/(.+)")
+
+
+@dataclass(slots=True)
+class OpenRecords:
+    """When this machine first saw the records that could pass a person's later change off as a job's.
+
+    A relay records a change before it knows whether the forge makes it. The times are this machine's own, because a
+    relay's clock can be wrong.
+    """
+
+    _seen_at: dict[tuple[str, NoteValue], float] = field(default_factory=dict[tuple[str, NoteValue], float])
+
+    def list_overdue(self, peer: Peer, repository_id: str) -> dict[str, NoteValue]:
+        """Return the notes whose change, and the forge's reactions to it, a poll that begins now must find."""
+        notes, now = peer.replica.coterie.get_notes(build_topic(repository_id, JOB_PUSHES)), trio.current_time()
+        self._seen_at = {item: self._seen_at.get(item, now) for item in notes.items() if _is_open(*item)}
+        return {key: note for (key, note), seen_at in self._seen_at.items() if seen_at + OUTCOME_S_MAX <= now}
+
+
+def _is_open(key: str, note: NoteValue) -> bool:
+    """Return whether a note announces a change that no poll has found, or the deletion of a ref, which can return."""
+    match = _REF_KEY.fullmatch(key)
+    if match is None or note.text == EDIT_UNLISTED or key.startswith(build_job_push_key(RELEASES, "")):
+        return False  # a release can enter the polled part of the list at any time
+    return not note.text.startswith(_HANDLED) or match[1] == NULL_SHA
 
 
 @dataclass(slots=True)
@@ -31,10 +64,12 @@ class JobPushes:
 
     A push is marked once it has been handled, so that a person who later moves the ref back to the same commit does
     start workflows. The marked note stays for a while, because the forge updates pull requests later than refs.
+    `overdue` are the notes that `OpenRecords` listed before the sync read the forge.
     """
 
     peer: Peer
     repository_id: str
+    overdue: dict[str, NoteValue] = field(default_factory=dict[str, NoteValue])
     _handled: dict[str, str] = field(default_factory=dict[str, str])
     _followed: dict[str, NoteValue] = field(default_factory=dict[str, NoteValue])
     """The notes that `rewind` has used. A job that repeats a push in the meantime replaces the note."""
@@ -67,8 +102,9 @@ class JobPushes:
         while after != before:
             if (key := build_job_push_key(ref, after)) in followed:
                 return before  # nothing is marked, because one of these pushes may still be on its way
-            if note := notes.get(key):
+            if (note := notes.get(key)) and self._handled.get(key) != "":
                 if note.text.startswith(_HANDLED) and not include_handled:
+                    handled[key], followed[key] = "", note  # a person has repeated it, also for the pull request
                     break
                 after, followed[key] = note.text.removeprefix(_HANDLED), note
             else:
@@ -146,13 +182,15 @@ class JobPushes:
             if key.startswith(f"{EDIT_PREFIX}{number}/") and key not in self._pending_at_start:
                 self._handled[key] = ""
 
-    async def save(self, *, is_complete: bool) -> None:
+    async def save(self, *, is_complete: bool, has_read_all: bool = False) -> None:
         """Mark the pushes that `rewind` found, and prune discarded notes. Raise UserError on failure.
 
         Old notes are pruned only if the sync `is_complete`, because a change that it left behind still needs its note.
+        If it also `has_read_all` pull requests and releases, the overdue notes that it has not used describe nothing.
         """
         notes, now_ms = self.peer.replica.coterie.get_notes(self._topic), self.peer.now().wall_ms
         replaced = {key for key, note in self._followed.items() if notes.get(key) != note}
         handled = {key: text for key, text in self._handled.items() if key not in replaced}
         expired = {key: "" for key, note in notes.items() if is_complete and now_ms - note.time_ms > RETENTION_MS}
-        await update_notes(self.peer, self._topic, handled | expired)
+        unused = {key: "" for key, note in self.overdue.items() if notes.get(key) == note}
+        await update_notes(self.peer, self._topic, (unused if is_complete and has_read_all else {}) | handled | expired)

@@ -3,7 +3,9 @@
 The cursor NEWEST_KEY is the highest ID seen so far. Each of the newest releases has its state under `release/ID`.
 """
 
+from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
+from itertools import takewhile
 from typing import Final
 
 from coterie.cluster.repository_records import RELEASES, build_release_version
@@ -12,7 +14,7 @@ from coterie.forge.repositories.activities import describe_release, list_release
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import State
 from coterie.forge.repositories.events import RepositoryEvent
-from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_more_releases, list_releases
+from coterie.forge.repositories.forge_queries import RECENT_ITEMS, RELEASES_MAX, Document, list_releases
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS
 from coterie.forge.repositories.pushes import TAG, Refs, read_refs
@@ -33,13 +35,18 @@ async def sync_releases(
 ) -> None:
     """Handle every change since the cursors. Releases that exist at the first sync trigger nothing."""
     cursors = recorder.snapshot.values
-    items = await list_releases(api, workflows.repository.full_name)
+    newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+
+    def is_new(release: Document) -> bool:
+        return newest is not None and int(release["id"]) > newest
+
+    items = await list_releases(api, workflows.repository.full_name, lambda page: is_new(page[-1]))
     recorder.is_incomplete |= items is None and await workflows.subscription.offers_releases()
     if items is None and (NEWEST_KEY in cursors or any(ref.startswith(TAG) for ref in refs)):
         return  # only a repository without tags certainly has no releases
-    listed = {int(item["id"]): item for item in items or ()}
+    items = items or []
+    listed = {int(item["id"]): item for item in (*items[:RECENT_ITEMS], *takewhile(is_new, items[RECENT_ITEMS:]))}
     states = {int(key.removeprefix(_PREFIX)): state for key, state in cursors.items() if key.startswith(_PREFIX)}
-    newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
     # Gitea assigns the ID when the tag is pushed, so a new release can have a low one. An old release can only enter
     # the list at its end, after the list was full.
     order = list(listed)
@@ -87,10 +94,15 @@ async def _find_displaced(
     missing = recorded - listed
     if not missing or len(listed) < RECENT_ITEMS:
         return set()
-    if missing == recorded:  # any number of newer releases may precede them
-        return missing
-    items = await list_more_releases(api, full_name)
-    return None if items is None else missing & {int(item["id"]) for item in items}
+    unseen = set(missing)
+
+    def needs_more(page: Sequence[Document]) -> bool:
+        unseen.difference_update(int(item["id"]) for item in page)
+        return bool(unseen)
+
+    if (items := await list_releases(api, full_name, needs_more)) is None:
+        return None
+    return missing if len(items) >= RELEASES_MAX else missing - unseen
 
 
 def _build_state(id_: int, description: str) -> tuple[str, State]:

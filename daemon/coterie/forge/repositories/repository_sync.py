@@ -20,7 +20,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStar
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitReadError
-from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.job_pushes import JobPushes, OpenRecords
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pull_requests import PullRequestSync
@@ -30,6 +30,7 @@ from coterie.forge.repositories.recorder import ChangeRecorder, PollMemory
 from coterie.forge.repositories.refs import RefSync
 from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.responses import is_temporary
 from coterie.peer.fork_requests import get_decision
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
@@ -66,7 +67,7 @@ class SyncState:
     is_complete: bool = False
     """Whether it has recorded every change that the forge showed."""
     fetch_error: UserError | None = None
-    """Set if this machine could not even fetch the repository, in which case another member should try."""
+    """Set if the host failed to answer this machine, in which case another member should try."""
     problems: dict[str, str] = field(default_factory=dict[str, str])
     """Everything that `coterie repository list` shows, by subject."""
     refs: Refs = field(default_factory=dict[str, str])
@@ -78,6 +79,7 @@ class SyncState:
     compared: object = None
     """The refs and cursors that were last found to agree."""
     memory: PollMemory = field(default_factory=PollMemory)
+    open_records: OpenRecords = field(default_factory=OpenRecords)
     approvals: set[RunId] = field(default_factory=set[RunId])
     registered_from: object = None
     registered_names: set[str] = field(default_factory=set[str])
@@ -114,6 +116,8 @@ class RepositorySync:
         if state is None or not version or state.version != version:
             return False
         if state.settled != subscription.cursors.take_snapshot():
+            return False
+        if state.open_records.list_overdue(self.starter.peer, subscription.repository.id):
             return False
         state.subscription, state.at_ms = self.track_renames(subscription), unix_ms()
         return not self.has_decision(state) and self._is_registered(state)
@@ -170,6 +174,7 @@ class RepositorySync:
         recorder = ChangeRecorder(self.starter.automatic, subscription.cursors, state.memory, lag_s)
         with progress.isolate():
             await self._sync(state, recorder, progress, is_leader, pushers)
+        state.fetch_error = state.fetch_error or next(filter(is_temporary, progress.errors), None)
         problem = format_with_hint(progress.errors[0]) if progress.errors else ""
         if problem and problem != state.problem:
             log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
@@ -217,6 +222,7 @@ class RepositorySync:
             return
         if is_leader:
             await self.record(repository)
+        overdue = state.open_records.list_overdue(self.starter.peer, repository.id)
         try:
             state.fetch_error = None
             git = await subscription.fetch(())
@@ -232,7 +238,7 @@ class RepositorySync:
             return  # otherwise every ref would count as a new push when it returns
         workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced)
         job_pushes, logins = (
-            JobPushes(self.starter.peer, repository.id),
+            JobPushes(self.starter.peer, repository.id, overdue),
             {key: item.login for key, item in pushers.items()},
         )
         finder = PusherFinder(subscription.api, repository.full_name, logins) if subscription.api else None
@@ -265,7 +271,7 @@ class RepositorySync:
             with progress.isolate():
                 await self._register(state, workflows, cursors)
         if not progress.errors and not recorder.is_outdated and self._may_publish:
-            await job_pushes.save(is_complete=recorder.repeat_at == inf)
+            await job_pushes.save(is_complete=recorder.repeat_at == inf, has_read_all=not recorder.is_incomplete)
 
     def _describe_source(self, state: SyncState) -> object:
         """Return a value that changes whenever the repository's workflows have to be registered again."""
