@@ -395,7 +395,7 @@ async def test_rules_and_secrets_cannot_be_shared_separately_in_any_order(
 ) -> None:
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             url, rules = "/v1/environments/prod", {"repository": of_rules, "branches": ["main"]}
             await http.put(url, json={**rules, "shared": False})
@@ -417,7 +417,7 @@ async def test_weaker_shared_rules_do_not_stand_in_for_local_ones(
 ) -> None:
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             url, local = "/v1/environments/prod", {"repository": APP.name, "branches": ["main"], "shared": False}
             await http.put(url, json={**shared, "shared": True})
@@ -447,7 +447,7 @@ async def test_no_sequence_of_commands_leaves_a_shared_secret_with_weaker_rules(
     rng, refused = Random(seed), 0
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             for _ in range(120):
                 url, scope, choice = "/v1/environments/prod", rng.choice(("", APP.name)), rng.randrange(8)
@@ -493,7 +493,7 @@ async def test_the_secrets_for_dependabot_have_no_rules(team: Team, autojump_clo
     async with team.start(ADMIN) as admin:
         await admin.shared.set_value("secret", "", DEPENDABOT_SCOPE, "NPM", "value")
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             with pytest.raises(UserError, match="is not an environment"):
                 await http.put(f"/v1/environments/{DEPENDABOT_SCOPE}", json={"branches": ["main"]})

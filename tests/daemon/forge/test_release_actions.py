@@ -4,6 +4,7 @@ Sources: `src/github.ts` of softprops/action-gh-release at 2bc819c, and `src/git
 peter-evans/create-pull-request at 653ba8b2.
 """
 
+from dataclasses import replace
 from functools import partial
 
 from daemon.forge.test_release_tools import open_job
@@ -48,6 +49,10 @@ async def test_create_pull_request_signs_a_commit_and_opens_or_updates(tmp_path,
         send, main, branch = partial(call, job), github.git("rev-parse", "main"), "create-pull-request%2Fpatch"
         for route in ("PATCH pulls/1", "PATCH issues/1", "POST issues/1/assignees", "POST pulls/1/requested_reviewers"):
             github.forge.routes[route.replace(" ", f" {REPO}/")] = lambda _: make_json_reply({"number": 1})
+        routes = github.forge.routes  # GitHub also accepts a branch whose slashes are not escaped
+        routes[f"GET {REPO}/branches/{{ref}}"] = lambda request: routes[f"GET {REPO}/branches/{{branch}}"](
+            replace(request, parameters={**request.parameters, "branch": request.parameters["ref"]})
+        )
         base = (await send("GET", f"/git/commits/{main}"))["tree"]["sha"]
         entries = [{"path": "a", "mode": "100644", "content": "2"}]
         tree = (await send("POST", "/git/trees", {"base_tree": base, "tree": entries}, 201))["sha"]

@@ -5,7 +5,10 @@
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Final
 from urllib.parse import quote
+
+import trio
 
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
@@ -17,6 +20,9 @@ from coterie.forge.repositories.forge_queries import list_pull_requests
 from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.repositories.pushers import PusherFinder
 from coterie.source.git.changes import NULL_SHA
+
+TAG_WAIT_S_MAX: Final = 3.0
+"""The whole wait is spent on a tag that is too old for the activity log."""
 
 
 async def reject_release_changes(rules: RefRules, updates: Sequence[RefUpdate]) -> None:
@@ -79,4 +85,6 @@ async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], co
 async def wait_for_tag(rules: RefRules, tag: str, commit: str) -> None:
     """Wait until the forge has processed the push of a tag, which publishes any draft for it. May raise ApiError."""
     if rules.grant.host is not None and rules.grant.host.kind != "github":
-        await PusherFinder(rules.create_api(), rules.grant.repository.full_name, {}).find(TAG + tag, NULL_SHA, commit)
+        deadline = trio.current_time() + TAG_WAIT_S_MAX
+        finder = PusherFinder(rules.create_api(), rules.grant.repository.full_name, {}, deadline)
+        await finder.find(TAG + tag, NULL_SHA, commit)
