@@ -39,6 +39,8 @@ RELEASE_LABEL: Final = "coterie-0.3"
 """The label of tasks that older releases would execute incorrectly. Every newer member offers it implicitly."""
 CALL_SEPARATOR: Final = " / "
 """Joins the ID of a calling job to the IDs and keys of the jobs that it calls."""
+RUN_CHARS_SHOWN: Final = 12
+"""The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 _CALLED_NAME_CHARS_MAX: Final = 256
 _HASH_CHARS: Final = 12
 

@@ -19,6 +19,7 @@ from coterie_protocols.clock.ops import (
     Unregister,
 )
 from coterie_protocols.clock.people import Person
+from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -266,6 +267,7 @@ class TaskResult:
     caches: tuple[Cache, ...] = ()
     combinations: tuple[TaskSpec, ...] = ()
     steps: Cid | None = None
+    reuse: ReuseRecord | None = None
     person: Person | None = None
 
 

@@ -138,6 +138,7 @@ class FakeTriggers:
         default_permissions: str | None = None,
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
+        reuse_results: bool | None = None,
     ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name

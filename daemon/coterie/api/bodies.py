@@ -118,6 +118,7 @@ class AddRepositoryBody(_Body):
     pull_request_target: bool | None = None
     comment_commands: bool | None = None
     default_permissions: Literal["read", "write"] | None = None
+    reuse_results: bool | None = None
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
 
 

@@ -66,6 +66,7 @@ class JobApiServer:
             if lifetime.cancel_called or not secrets.compare_digest(presented, f"Bearer {token}".encode()):
                 await send_problem(receive, send, build_problem(_BAD_TOKEN_ERROR))
                 return
+            job.on_request()
             _JOB_TASKS.set(job_tasks)
             await self._app(scope, receive, send)
 

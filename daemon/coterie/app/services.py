@@ -27,6 +27,7 @@ from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.links import RunLinks
+from coterie.cluster.runs.reuse import ResultFinder
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.shared_service import SharedValueService
@@ -182,6 +183,7 @@ def build_services(
         job_api,
         IdentityIssuer(RelayTokenIssuer(relay, network.streams), signer, network.streams),
         lambda task: name_requesters(peer.replica, task.run),
+        ResultFinder(peer.replica, blob_fetcher, unix_ms).open,
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)

@@ -17,6 +17,7 @@ from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queu
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
 from coterie.cluster.runs.job_names import name_tasks
+from coterie.cluster.runs.reuse import describe_reuse
 from coterie.cluster.views import (
     RUN_CHARS_SHOWN,
     AttemptView,
@@ -69,6 +70,8 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         jobs = tuple(_build_job_view(view, names[view.spec.id], replica, run, steps, now) for view in shown)
     status = replica.runs.get_status(run)
     end_times = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
+    if any(job.reused_from for job in jobs) and (ended_ms := replica.runs.get_ended_ms(run)):
+        end_times.append(format_rfc3339(ended_ms))
     if not end_times:  # No job ever started, so the run finished when it was cancelled.
         cancellation = replica.runs.get_cancellation(run)
         end_times = [format_rfc3339((submission.header if cancellation is None else cancellation[0]).time_ms)]
@@ -191,6 +194,7 @@ def _build_job_view(
         started = format_rfc3339(claim.header.time_ms)
     reused_run = replica.runs.find_result_source(run, view.spec.id)
     original_claim = claim if reused_run is None else replica.runs.get_task_state(reused_run, view.spec.id).claim
+    reuse = done.op.reuse if done else None
     visible_claim = claim if running or done is not None else None
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
     rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)
@@ -218,6 +222,9 @@ def _build_job_view(
         log=done.op.log if done else None,
         outputs=done.op.outputs if done else {},
         kept_from=reused_run.id if reused_run is not None else None,
+        reuse=reuse.state if reuse else "",
+        reused_from=reuse.source if reuse and reuse.state == "reused" else None,
+        reuse_note=describe_reuse(reuse),
         refused_by=rejections,
         approvers=approvers,
         environments=_list_gated_environments(view, replica, run),

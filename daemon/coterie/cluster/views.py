@@ -5,9 +5,10 @@ Keys are stable: they may be added, but never renamed or removed.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Literal
 
 from coterie_protocols.clock.ops import Status
+from coterie_protocols.names import RUN_CHARS_SHOWN as RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.finality import Finality
 from coterie_protocols.results import get_conclusion, is_failed_job
 from coterie_protocols.scheduling.run import RunStatus
@@ -16,8 +17,6 @@ from coterie_protocols.scheduling.step_records import Annotation, FailedTest, Li
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
 AttemptStatus = Literal["running", "released", "lost"] | Status
-RUN_CHARS_SHOWN: Final = 12
-"""The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +73,7 @@ class PersonView:
 class JobView:
     """A job of a run. Times are RFC 3339 in UTC, with milliseconds. `peer` is the machine that runs or ran the job.
 
-    `kept_from` is the earlier run whose result a rerun reused. If no member may run the job, `refused_by` gives the
+    `kept_from` is the earlier run whose result the job has. If no member may run the job, `refused_by` gives the
     reasons of the members with the `work` role. If the job is waiting only for approval, `approvers` lists the peers
     that can approve it, and users and teams as `user:HOST/ID/LOGIN` and `team:HOST/ORG/SLUG`. `approval` contains the
     approver's name and comment.
@@ -113,6 +112,12 @@ class JobView:
     """The name to show: the job's evaluated `name` after those of its callers, or else its ID."""
     decided_by: PersonView | None = None
     """The person who approved or rejected the job."""
+    reuse: str = ""
+    """`reused` if an identical job's result took its place, `ran` if none did, or `off` without the option."""
+    reused_from: str | None = None
+    """The run in which the identical job ran."""
+    reuse_note: str = ""
+    """Why the job was or was not reused."""
     has_failed: bool = field(default=False, init=False)
     """Whether the job failed or timed out. The status of a job that timed out is `cancelled`."""
 

@@ -252,9 +252,9 @@ class RunningTasks:
                 cid = await quotas.adopt(self.blobs, path, task.account)
             except UserError as error:
                 log.warning("cannot store the job log", run=task.run, task=task.task, reason=str(error))
-        if result.log is not None:
+        if result.log is not None and self.blobs.has(result.log):  # a reused log may be on another machine
             quotas.charge_blob(self.blobs, result.log, task.account)
         if result.steps is not None:
             quotas.charge_blob(self.blobs, result.steps, task.account)
         started = result.started_ms or started_ms
-        return replace(result, log=cid or result.log, started_ms=started, ended_ms=result.ended_ms or self.wall_ms())
+        return replace(result, log=result.log or cid, started_ms=started, ended_ms=result.ended_ms or self.wall_ms())

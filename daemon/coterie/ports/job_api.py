@@ -16,6 +16,7 @@ class JobIdentity:
     run: RunId
     owners: tuple[PeerId, ...]
     contains_secret: Callable[[str], bool]
+    on_request: Callable[[], None] = lambda: None
 
 
 class JobApi(Protocol):

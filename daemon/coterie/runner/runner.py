@@ -10,6 +10,7 @@ from coterie.ports.blobs import Blobs
 from coterie.ports.debugger import Debugger
 from coterie.ports.job_api import JobApi
 from coterie.ports.relay import TokenIssuer
+from coterie.ports.reuse import EarlierResults
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job import JobOutcome
@@ -17,6 +18,7 @@ from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult
 from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
+from coterie.runner.reuse.job_reuse import JobReuse
 from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.job_task import JobTask
 from coterie.runner.runs.reservation import Reservation
@@ -57,6 +59,8 @@ class TaskServices:
     tokens: TokenIssuer | None
     name_requesters: Callable[[StartTask], str]
     """Returns the names of the members that asked for a task's run."""
+    find_earlier_results: Callable[[StartTask], EarlierResults | None] = lambda _: None
+    """Returns None for a task that has nothing to do with the reuse of results."""
 
 
 class LocalRunner:
@@ -107,6 +111,8 @@ class LocalRunner:
                     result = await self._run_workflow(request, observer)
                 case _:
                     assert_never(task.placement)
+            if result.reuse is not None and result.reuse.state == "reused":
+                return result
             result = replace(result, steps=self._store_records(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
@@ -169,7 +175,9 @@ class LocalRunner:
                     observer.write_line(f"{job}: {need.result}")
             observer.write_line(f"{result.status}: {result.reason}" if result.reason else result.status)
             return _build_job_result(task, result, observer)
-        request = replace(request, workflow=job_task.workflow, is_selected=job_task.is_own)
+        earlier = self._services.find_earlier_results(task)
+        reuse = JobReuse(earlier, self._jobs, self._key) if earlier and self._key else None
+        request = replace(request, workflow=job_task.workflow, is_selected=job_task.is_own, reuse=reuse)
         self._single_jobs.add(task.claim)
         try:
             await self._execute(request, observer)
@@ -180,7 +188,8 @@ class LocalRunner:
         if outcome.tolerated and isinstance(executed.planned.continue_on_error, Expr):
             # Other peers only see a literal `continue-on-error`, so an expression must be applied here.
             outcome = JobOutcome("success", f"failure allowed by continue-on-error: {outcome.reason}", outcome.outputs)
-        return _build_job_result(task, outcome, observer)
+        finished = _build_job_result(task, outcome, observer)
+        return reuse.complete(finished) if reuse else finished
 
     async def _run_workflow(self, request: RunExecutionRequest, observer: "_TaskObserver") -> TaskResult:
         reservation = Reservation.for_run(request.workflow.submission, self._jobs.settings.explicit_labels)

@@ -65,6 +65,7 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.clock.people import parse_person_untrusted
 from coterie_protocols.clock.placement_encoding import parse_placement_untrusted
+from coterie_protocols.clock.reuse import parse_reuse_untrusted
 from coterie_protocols.clock.submission_decoding import (
     parse_expand_untrusted,
     parse_pair_untrusted,
@@ -323,6 +324,7 @@ def _parse_done(fields: Fields) -> Done:
         steps=blob_cid_from_text_untrusted(fields.raw("steps")) if fields.has("steps") else None,
         inputs=inputs if isinstance(inputs := fields.raw("inputs"), str) else "",
         after_cancel=fields.raw("after_cancel") is True,
+        reuse=parse_reuse_untrusted(fields.raw("reuse")),
         person=parse_person_untrusted(fields),
     )
 

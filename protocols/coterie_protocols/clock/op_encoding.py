@@ -35,6 +35,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.clock.people import person_to_fields
 from coterie_protocols.clock.placement_encoding import large_inputs_to_value, placement_to_value
 from coterie_protocols.clock.provenance import provenance_to_value
+from coterie_protocols.clock.reuse import reuse_to_value
 from coterie_protocols.clock.transitions import Observe, forge_order_to_value, transitions_to_value
 from coterie_protocols.encoding import Value
 from coterie_protocols.identity import PeerId
@@ -340,5 +341,6 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         **({"steps": op.steps} if op.steps else {}),
         **({"inputs": op.inputs} if op.inputs else {}),
         **({"after_cancel": True} if op.after_cancel else {}),
+        **({"reuse": reuse_to_value(op.reuse)} if op.reuse else {}),
         **person_to_fields(op.person),
     }

@@ -12,6 +12,7 @@ from coterie_protocols.clock.job_files import Artifact as Artifact
 from coterie_protocols.clock.job_files import Cache as Cache
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import PlacementRecord
+from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
 from coterie_protocols.clock.submission import RULES_V2 as RULES_V2
 from coterie_protocols.clock.submission import RULES_V3 as RULES_V3
@@ -235,6 +236,7 @@ class Done:
     steps: Cid | None = None
     inputs: str = ""
     after_cancel: bool = False
+    reuse: ReuseRecord | None = None
     person: Person | None = None
     """The person who approved or rejected a gate."""
 

@@ -41,6 +41,8 @@ class Provenance:
     """The name of a workflow that was moved from the forge's own Actions, and reports under the same names."""
     is_shadow: bool = False
     """Whether the forge's own Actions run the workflow too, so that this run must have no effects."""
+    tree: str = ""
+    """The ID of the Git tree that a poller fetched, if it is known."""
 
 
 def provenance_to_value(provenance: Provenance) -> dict[str, str | int]:
@@ -64,6 +66,7 @@ def parse_provenance_untrusted(value: object) -> Provenance | None:
             pull_request=fields.integer("pull_request", 1, PULL_REQUEST_MAX) if fields.has("pull_request") else 0,
             moved_as=fields.optional_text("moved_as") or "",
             is_shadow=fields.has("is_shadow") and fields.flag("is_shadow"),
+            tree=fields.optional_text("tree") or "",
         )
     except BadMessage:
         return None

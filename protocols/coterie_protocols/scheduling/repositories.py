@@ -69,6 +69,8 @@ class Repository:
     """`write` if the token of a job without `permissions` can write."""
     comment_commands: str = ""
     """The Unix time in milliseconds since which comments on pull requests can be commands, or `off`."""
+    reuse_results: str = ""
+    """`true` if a job takes the result of an identical earlier one instead of running."""
 
     @property
     def bound_name(self) -> str:
@@ -87,7 +89,7 @@ class Repository:
 
     def with_options_of(self, other: "Repository") -> "Repository":
         """Return this record with those fields of `other` that users choose, and the host does not report."""
-        options = ("pull_request_target", "default_permissions", "comment_commands")
+        options = ("pull_request_target", "default_permissions", "comment_commands", "reuse_results")
         return replace(self, **{name: getattr(other, name) for name in options})
 
     def build_provenance(self) -> Provenance:

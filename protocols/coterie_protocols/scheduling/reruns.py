@@ -59,14 +59,14 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
         if not needs_approval and rerun_tasks.isdisjoint(previous.get_needs(replacements[0])):
             combinations = reserve_tasks(run.submission.op, previous.get_combinations(task, state.authority))
             reused[task] = replace(
-                _to_task_result(done.op), combinations=build_rerun_specs(combinations, previous, rerun, state.authority)
+                to_task_result(done.op), combinations=build_rerun_specs(combinations, previous, rerun, state.authority)
             )
     for task in previous.specs:
         view = previous.get_view(task, state.authority)
         if task in rerun_tasks or view.status is None:
             continue
         if view.done is not None:  # use the view's status: an expansion may have failed despite a successful result
-            reused[task] = replace(_to_task_result(view.done.op), status=view.status, reason=view.reason)
+            reused[task] = replace(to_task_result(view.done.op), status=view.status, reason=view.reason)
         elif view.status != "skipped":
             ended_ms = previous.get_ended_ms(state.authority) or 0
             reused[task] = TaskResult(view.status, started_ms=ended_ms, ended_ms=ended_ms, reason=view.reason)
@@ -86,15 +86,17 @@ def build_rerun_specs(
 
 
 def find_result_source(run: Run, task: str, state: State) -> Run | None:
-    """Return the earlier run that executed a task whose result this rerun reuses, or None if it is not reused."""
+    """Return the earlier run that executed a task whose result this run reuses, or None if it is not reused."""
     source, done = None, run.get_task_state(task, state.authority).done
     while done is not None and run.submission is not None and run.submission.op.rerun is not None:
         previous = state.run(run.submission.op.rerun.run)
         earlier = previous.get_task_state(task, state.authority).done if previous is not None else None
-        if previous is None or earlier is None or _to_task_result(earlier.op) != _to_task_result(done.op):
+        if previous is None or earlier is None or to_task_result(earlier.op) != to_task_result(done.op):
             break
-        source = run = previous
-    return source
+        source, run, done = previous, previous, earlier
+    record = done.op.reuse if done is not None else None
+    identical = state.run(record.source) if record and record.source and record.state == "reused" else None
+    return identical if identical is not None and task in identical.specs else source
 
 
 def get_next_attempt(run: Run, state: State) -> int:
@@ -155,7 +157,8 @@ def _describe_work(op: Submit) -> tuple[object, ...]:
     return op.plan, op.source, op.placement, tasks
 
 
-def _to_task_result(op: Done) -> TaskResult:
+def to_task_result(op: Done) -> TaskResult:
+    """Return what a later run carries over from a result."""
     return TaskResult(
         status=op.status,
         outputs=op.outputs,

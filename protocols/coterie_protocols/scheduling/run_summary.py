@@ -32,6 +32,7 @@ class RunOrigin:
     repository_id: str = ""
     claims_fetched: bool = False
     """The submitter's word that a poller fetched the commit. It grants no privilege."""
+    tree: str = ""
 
 
 RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
@@ -72,6 +73,7 @@ def build_origin(header: Header, op: Submit) -> RunOrigin:
         facts.is_trial,
         sys.intern(facts.provenance.repository_id) if facts.provenance else "",
         bool(facts.provenance and facts.provenance.is_fetched and not op.is_debug),
+        sys.intern(facts.provenance.tree) if facts.provenance else "",
     )
 
 

@@ -105,6 +105,7 @@ def _build_done(claim: ClaimRecord, result: TaskResult, inputs: str = "") -> Don
         caches=result.caches,
         steps=result.steps,
         inputs=inputs,
+        reuse=result.reuse,
         person=result.person,
     )
 

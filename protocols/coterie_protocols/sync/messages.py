@@ -54,6 +54,8 @@ UNTRUSTED_CODE_VERSION: Final = 6
 """The first version that restricts Dependabot's runs and has the strict sandbox."""
 PEOPLE_VERSION: Final = 6
 """The first version that accepts a member's word about a person."""
+REUSE_VERSION: Final = 6
+"""The first version that tells a reused result from that of a job that ran."""
 VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -126,6 +126,8 @@ class RunMetadata(_StringMap):
     """The names that the repository had before it was renamed, separated by spaces."""
     dependabot_ref: str = _entry()
     """The branch of the submitted files, if it is Dependabot's and a detached HEAD or a payload hides it from `ref`."""
+    artifact_reader: str = _entry()
+    """A privileged workflow of the commit that can download the artifacts of other runs."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
 

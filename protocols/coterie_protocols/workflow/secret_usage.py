@@ -124,6 +124,17 @@ def _find_file_secrets(text: str, excluded_jobs: Container[str]) -> set[str]:
     return usage.secrets
 
 
+def find_secrets_by_job(text: str) -> Mapping[str, set[str]]:
+    """Map the key of each job in a workflow file to the secrets that it or the rest of the workflow references."""
+    root, _ = read_yaml_untrusted(text)
+    entries = [job for jobs in _get_values(root, "jobs") if isinstance(jobs, MappingNode) for job in jobs.entries]
+    shared, secrets = _find_file_secrets(text, {entry.key.text for entry in entries}), dict[str, set[str]]()
+    for entry in entries:
+        _scan(entry.value, usage := SecretUsage())
+        secrets[entry.key.text] = usage.secrets | shared
+    return secrets
+
+
 def find_environments_by_secret(text: str) -> Mapping[str, set[str]]:
     """Map the upper-case name of each secret in a workflow file to the environments of the jobs that read it."""
     root, _ = read_yaml_untrusted(text)

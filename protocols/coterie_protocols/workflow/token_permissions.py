@@ -37,7 +37,7 @@ def resolve_permissions(
     node = get_fields(get_fields(workflow.get("jobs")).get(job)).get("permissions", workflow.get("permissions"))
     if node is None:
         return default if caller is None else caller
-    return intersect_permissions(_read_permissions(node), WRITE_ALL if caller is None else caller)
+    return intersect_permissions(read_permissions(node), WRITE_ALL if caller is None else caller)
 
 
 def get_default_permissions(level: str) -> Permissions:
@@ -59,7 +59,7 @@ def names_identity(permissions: Permissions) -> bool:
     return permissions.get("id-token") == "write" and permissions != WRITE_ALL
 
 
-def _read_permissions(node: Node) -> Permissions:
+def read_permissions(node: Node) -> Permissions:
     if isinstance(node, Scalar):
         return {"read-all": READ_ALL, "write-all": WRITE_ALL}.get(str(node.value), {})
     return {scope: str(level.value) for scope, level in get_fields(node).items() if isinstance(level, Scalar)}

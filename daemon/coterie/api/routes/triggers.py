@@ -94,6 +94,7 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
             body.default_permissions,
             body.workflows,
             body.comment_commands,
+            body.reuse_results,
         )
         return build_json_response(view, 201)
 

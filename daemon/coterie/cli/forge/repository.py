@@ -49,6 +49,11 @@ repository.add_command(migrate)
     type=click.Choice(["read", "write"], case_sensitive=False),
     help="Access of `github.token` in workflows without `permissions`  [default: read]",
 )
+@click.option(
+    "--reuse-results/--no-reuse-results",
+    default=None,
+    help="Skip a job if an identical one has recently succeeded for the same tree  [default: off]",
+)
 @click.option("--name", default="", help="Name of a directory's repository  [default: from its origin or its path]")
 @click.option(
     "-w", "--workflow", "files", multiple=True, metavar="FILE", help="Run only this workflow (repeatable), or all: '*'."
@@ -61,6 +66,7 @@ def add(
     pull_request_target: bool | None,
     comment_commands: bool | None,
     default_permissions: str | None,
+    reuse_results: bool | None,
     name: str,
     files: tuple[str, ...],
 ) -> None:
@@ -79,6 +85,7 @@ def add(
         "default_permissions": default_permissions,
         **({"workflows": files} if files else {}),  # an older daemon rejects these keys
         **({} if comment_commands is None else {"comment_commands": comment_commands}),
+        **({} if reuse_results is None else {"reuse_results": reuse_results}),
     }
     client = get_client(socket)
     document = client.add_repository(request)
@@ -90,6 +97,8 @@ def add(
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
     if not document.get("runs_all_workflows", True):
         print_message("only those that were chosen with -w or migrated run; to run all, add -w '*'")
+    if document.get("reuses_results"):
+        print_message("a job is skipped if an identical one has succeeded; `coterie explain RUN` gives the reasons")
     if document.get("host_type") == "git":
         print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
     if document.get("host_type") != "directory" and len(document.get("pollers", ())) == 1:

@@ -55,7 +55,7 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
 
 
 def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:
-    """Build coterie.run-explanation/1 for one job, or for all that did not succeed on their first attempt.
+    """Build coterie.run-explanation/1 for one job, or for all that could be reused or did not succeed at once.
 
     Raise NotFound for an unknown job.
     """
@@ -65,9 +65,17 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
         selected = [job for job in jobs if job["id"] == name]
     else:
         selected = [
-            job for job in jobs if job["status"] != "success" or job["attempt"] > 1 or has_superseded_attempts(job)
+            job
+            for job in jobs
+            if job["status"] != "success"
+            or job["attempt"] > 1
+            or has_superseded_attempts(job)
+            or job.get("reuse") in ("reused", "ran")
         ]
     steps = [_explain_job(job, jobs, members, run["priority"]) for job in selected]
+    for step, job in zip(steps, selected, strict=True):
+        if (note := job.get("reuse_note")) and (job_name is not None or job.get("reuse") != "off"):
+            step["why"] += f"\n{note}"
     return {
         "schema": "coterie.run-explanation/1",
         "run": run["run"],

@@ -9,7 +9,9 @@ from coterie.cluster.overview.breakages import Breakage, find_breakage, list_bra
 from coterie.cluster.overview.run_index import IndexEntry, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.overview.views import DurationView, PullRequestRow, RepositorySummary, RunRow
+from coterie.cluster.runs.reuse import measure_savings
 from coterie.cluster.triggers.views import RepositoryView
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.replica.queries.runs import RunQueries
 
 REPOSITORIES_MAX: Final = 50
@@ -19,6 +21,7 @@ WORKFLOWS_SHOWN: Final = 10
 PULL_REQUESTS_SHOWN: Final = 5
 RECENT_SHOWN: Final = 5
 DURATIONS_SHOWN: Final = 20
+SAVINGS_PERIOD_MS: Final = 7 * 24 * 3600 * 1000
 _URGENCY: Final = ("failure", "running", "queued", "cancelled", "success")
 
 
@@ -64,6 +67,7 @@ class _Selection:
         deleted: Container[tuple[str, str, str]],
     ) -> None:
         self._name, self._view, self._recent = name, view, entries[:RECENT_SHOWN]
+        self._entries = entries
         self._branch = view.default_branch if view else ""
         results = [entry for entry in entries if not entry.origin.is_trial]
         self._branch_runs = list_branch_runs(results, self._branch, runs)
@@ -88,6 +92,7 @@ class _Selection:
 
     def summarize(self, rows: dict[str, RunRow], runs: RunQueries) -> RepositorySummary:
         workflow, durations = self._measure_durations(runs)
+        savings = self._list_savings(runs)
         return RepositorySummary(
             repository=self._name,
             is_recorded=self._view is not None,
@@ -103,7 +108,21 @@ class _Selection:
             recent=tuple(rows[entry.run.id] for entry in self._recent),
             trend_workflow=workflow,
             durations=durations,
+            reuse_saved_s=sum(saved for saved, _ in savings),
+            reuse_missed_s=sum(missed for _, missed in savings),
         )
+
+    def _list_savings(self, runs: RunQueries) -> list[tuple[float, float]]:
+        """Measure the recent runs that repeat a tree. No others can save anything, so they stay unloaded."""
+        seen, since_ms, repeats = set[tuple[str, str]](), unix_ms() - SAVINGS_PERIOD_MS, list[IndexEntry]()
+        for entry in reversed(self._entries):
+            is_finished = entry.status not in ("queued", "running")
+            if (entry.origin.tree, entry.file) in seen and is_finished and entry.origin.submitted_ms >= since_ms:
+                entry.savings = entry.savings or measure_savings(entry.run, runs)
+                repeats.append(entry)
+            if entry.origin.tree:
+                seen.add((entry.origin.tree, entry.file))
+        return [entry.savings for entry in repeats if entry.savings]
 
     def _measure_durations(self, runs: RunQueries) -> tuple[str, tuple[DurationView, ...]]:
         """Return the workflow that ran most often, and its durations. Reruns are partial, so they are left out."""

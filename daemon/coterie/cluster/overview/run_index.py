@@ -107,6 +107,8 @@ class IndexEntry:
     has_environment: bool | None = None
     """Whether any job of the run has an environment, once a query has needed to know."""
 
+    savings: tuple[float, float] | None = None
+    """The cached result of `measure_savings` for a finished run."""
     fetch_plan_at: float = float("-inf")
     """The earliest time at which to ask other members for the plan again."""
 

@@ -156,6 +156,10 @@ class RepositorySummary:
     recent: tuple[RunRow, ...]
     trend_workflow: str
     durations: tuple[DurationView, ...]
+    reuse_saved_s: float = 0.0
+    """The job time that the reuse of results has saved in the last week."""
+    reuse_missed_s: float = 0.0
+    """The job time that it would have saved in that week while it was off."""
 
 
 @dataclass(frozen=True, slots=True)

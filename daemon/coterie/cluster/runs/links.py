@@ -116,10 +116,15 @@ class RunLinks:
         return message is not None and verify_token(self.peer.replica.members, message, token)
 
     def list_withheld_jobs(self, view: RunView) -> set[str]:
-        """Return the jobs of a rerun that reuse the output of an earlier run whose links have ever been revoked."""
+        """Return the jobs that reuse the output of an earlier run whose links have ever been revoked."""
         runs, notes = self.peer.replica.runs, self.peer.replica.coterie.get_notes(LINK_GENERATIONS_TOPIC)
         run, revoked_all_ms = runs.get(RunId(view.run)), notes[ALL_RUNS].time_ms if ALL_RUNS in notes else -1
-        withheld, is_revoked = set[str](), False
+        sources = {job.id: runs.get(RunId(job.kept_from)) for job in view.jobs if job.kept_from}
+        origins = {job: (source.id, source.origin) for job, source in sources.items() if source}
+        withheld = {
+            job for job, (id_, at) in origins.items() if id_ in notes or not at or at.submitted_ms <= revoked_all_ms
+        }
+        is_revoked = False
         while run is not None and run.origin is not None and run.origin.rerun is not None:
             earlier_id = run.origin.rerun.run
             run = runs.get(earlier_id)

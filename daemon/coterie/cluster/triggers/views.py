@@ -130,6 +130,7 @@ class RepositoryView:
     """The numbers of the open pull requests."""
     default_permissions: str = "read"
     """The access of the token of a job without `permissions`: `read` or `write`."""
+    reuses_results: bool = False
     is_public: bool = False
     """Whether the forge shows it to everyone, so that anyone can open a pull request from a fork."""
     warnings: tuple[str, ...] = ()
@@ -193,6 +194,7 @@ class RepositoryOperations(Protocol):
         default_permissions: str | None = None,
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
+        reuse_results: bool | None = None,
     ) -> RepositoryView:
         """Add the repository at a URL or an absolute path, or give this machine access to it.
 

@@ -37,6 +37,7 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
+from coterie_protocols.workflow.privileged_jobs import find_artifact_reader
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import build_repository_payload, parse_ref_metadata
 from coterie_protocols.workflow.tags import read_tags_untrusted
@@ -73,6 +74,7 @@ class CommitWorkflows:
     subscription: Subscription
     git: GitRepository
     synced: int = 0
+    _trees: dict[str, str] = field(default_factory=dict[str, str])
     _files: dict[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
     _archives: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
 
@@ -153,17 +155,25 @@ class CommitWorkflows:
         if earlier:
             number = self.get_next_number(request) + earlier
             request = replace(request, git=request.git | RunMetadata(run_number=str(number)))
-        return await self._plan(request, source, event)
+        writes = self.repository.default_permissions == "write"
+        reader = find_artifact_reader(request.files, self.repository.host_type, writes).removeprefix("./")
+        request = replace(request, git=request.git | RunMetadata(artifact_reader=reader).drop_empty())
+        return await self._plan(request, source, event, await self._read_tree(event.commit))
+
+    async def _read_tree(self, commit: str) -> str:
+        if commit not in self._trees:
+            self._trees[commit] = get_string_at(await read_commit(self.git, commit), "tree_id")
+        return self._trees[commit]
 
     def get_next_number(self, request: SubmitRequest) -> int:
         request = replace(request, git=request.git.with_provenance(self.repository.build_provenance()))
         return get_next_run_number(request, self.starter.peer.replica)
 
-    async def _plan(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> Submit:
+    async def _plan(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent, tree: str = "") -> Submit:
         trigger_key = self._build_trigger_key(request.file, event)
         mode, provenance = self.subscription.get_mode(request.file), self.build_provenance(event)
         moved_as = read_workflow_name(request.text) if mode == "moved" else ""
-        provenance = replace(provenance, moved_as=moved_as, is_shadow=mode == "shadow")
+        provenance = replace(provenance, moved_as=moved_as, is_shadow=mode == "shadow", tree=tree)
         submitter = self.starter.registry.submitter
         op = await submitter.build_op(request, source, trigger_key, provenance, self.subscription.find_shared)
         require_recordable(op)

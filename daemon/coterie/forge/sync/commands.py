@@ -55,6 +55,7 @@ class RepositoryCommands:
         files: Sequence[str] = (),
         initial_modes: Mapping[str, str] | None = None,
         comment_commands: bool | None = None,
+        reuse_results: bool | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
@@ -81,6 +82,7 @@ class RepositoryCommands:
                 keeps_name=not name,
                 target=pull_request_target,
                 permissions=default_permissions,
+                reuses=reuse_results,
             )
             repository = self._choose_comment_commands(repository, recorded, comment_commands)
             if repository.state:
@@ -239,11 +241,19 @@ async def _select_workflows(subscription: Subscription, git: GitRepository, file
 
 
 def _merge(
-    located: Repository, recorded: Repository | None, *, keeps_name: bool, target: bool | None, permissions: str | None
+    located: Repository,
+    recorded: Repository | None,
+    *,
+    keeps_name: bool,
+    target: bool | None,
+    permissions: str | None,
+    reuses: bool | None,
 ) -> Repository:
     """Return the record to save. Adding a repository again keeps the options that are not given."""
     if recorded is not None and keeps_name and located.member:
         located = replace(located, name=recorded.name, full_name=recorded.full_name)
     is_enabled = bool(recorded and recorded.pull_request_target) if target is None else target
     permissions = permissions or (recorded.default_permissions if recorded else "")
+    reuses = bool(recorded and recorded.reuse_results) if reuses is None else reuses
+    located = replace(located, reuse_results="true" if reuses else "")
     return replace(located, pull_request_target="true" if is_enabled else "", default_permissions=permissions)

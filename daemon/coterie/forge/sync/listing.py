@@ -80,6 +80,7 @@ def build_repository_view(
         unserved_events=tuple(unserved.split()),
         default_permissions=repository.default_permissions or "read",
         comment_commands=repository.comment_commands.isdecimal(),
+        reuses_results=bool(repository.reuse_results),
         is_public=repository.visibility == "public",
         pull_requests=tuple(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))

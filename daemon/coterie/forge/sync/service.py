@@ -187,10 +187,18 @@ class RepositoryService:
         default_permissions: str | None = None,
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
+        reuse_results: bool | None = None,
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
         repository = await self.commands.add(
-            location, name, token, pull_request_target, default_permissions, files, comment_commands=comment_commands
+            location,
+            name,
+            token,
+            pull_request_target,
+            default_permissions,
+            files,
+            comment_commands=comment_commands,
+            reuse_results=reuse_results,
         )
         await self.auditor.audit(repository)
         view = self._build_view(repository, self._registry.list_files())

@@ -174,6 +174,8 @@ class ActionFinder:
             try:
                 root = await self.sources.download(workflow, Path(temp_dir), self._write)
             except ActionNotFound as error:  # only the submitter needs access to a called workflow
+                if self.sources.trace is not None:
+                    self.sources.trace.block(f"it could not read {self._lock_name}")
                 self._write(f"##[warning]cannot look for {self._lock_name}, so no action is pinned: {error}")
                 return None
             return read_guarded(root / LOCK_FILE, root, FILE_BYTES_MAX)

@@ -24,6 +24,7 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.formats.hosts import is_loopback_host
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.sandbox.untrusted_files import move_directory_into
 from coterie.source.git.anonymous import build_anonymous_environment, build_authorization_environment
 from coterie.source.git.git_command import GitFailed, git
@@ -120,6 +121,7 @@ class ActionSources:
     is_trusted: bool = True
     has_withheld: bool = False
     find_shared: RemoteFinder | None = None
+    trace: JobTrace | None = field(default=None, compare=False)
 
     def for_untrusted(self) -> "ActionSources":
         """Return the sources for a job that may read only what is public."""
@@ -146,8 +148,7 @@ class ActionSources:
         `directory` contains no symlinks unless a step has created them. If steps may be running, pass `staging_dir`: a
         directory on the same file system that steps cannot access. Raise ActionNotFound on failure.
         """
-        if not (_NAME.fullmatch(action.owner) and _NAME.fullmatch(action.name) and _REF.fullmatch(action.ref)):
-            raise ActionNotFound(f"Unable to resolve action `{action}`: invalid name")
+        _check_name(action)
         dest = directory / _get_owner_dir(action) / action.name / quote(action.ref, safe="")
         if dest.resolve() == dest and dest.exists():
             return dest
@@ -168,15 +169,24 @@ class ActionSources:
         override = self.find_override(action)
         if override is not None:
             write(f"Use '{override}' as action repository '{action.repository}@{action.ref}'")
+            if self.trace is not None:
+                self.trace.block(f"its machine overrides {action.repository}")
             await trio.to_thread.run_sync(_copy, override, dest)
             return
         commit = await self._resolve_commit(action, write)
+        if self.trace is not None and action.ref != commit.id:
+            self.trace.record_input(f"action {action}", commit.id)
         write(f"Download action repository '{action.repository}@{action.ref}' (SHA:{commit.id})")
         try:
             os.mkdir(dest)
             await _check_out(commit, dest)
         except GitFailed as error:
             raise ActionNotFound(f"Unable to read action `{action}`: {error}") from None
+
+    async def find_commit(self, action: RepositoryAction) -> str:
+        """Return the commit that a job would get now. Raise ActionNotFound on failure."""
+        _check_name(action)
+        return (await self._resolve_commit(action, lambda _: None)).id
 
     async def _resolve_commit(self, action: RepositoryAction, write: Callable[[str], None]) -> _Commit:
         if action.host and not self.is_trusted and (action.host not in PUBLIC_HOSTS or action.scheme != "https"):
@@ -272,6 +282,11 @@ class ActionSources:
         for leftover in self.cache.glob(f"*/*/{_STAGING_PREFIX}*"):
             if leftover.stat().st_mtime < now_s - 2 * FETCH_S_MAX:
                 shutil.rmtree(leftover)
+
+
+def _check_name(action: RepositoryAction) -> None:
+    if not (_NAME.fullmatch(action.owner) and _NAME.fullmatch(action.name) and _REF.fullmatch(action.ref)):
+        raise ActionNotFound(f"Unable to resolve action `{action}`: invalid name")
 
 
 def _get_owner_dir(action: RepositoryAction) -> str:

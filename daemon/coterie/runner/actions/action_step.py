@@ -37,9 +37,11 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
         if not step.scope.path:
             step.job.started_actions.append(step.use)
     inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition))
+    trace = step.job.config.trace
     if isinstance(definition, BuiltInAction):
         if step.stage == "main":
             _report_unused_inputs(step, definition, inputs)
+            trace.record_action(remote.key if remote else "", inputs, step.github, step.use.step.id)
         await run_built_in(step, definition, inputs)
         return
     _warn_about_usage(step, definition)
@@ -51,11 +53,13 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
         case Composite():
             await run_composite(step, definition.outputs, action.directory, inputs, run_step)
         case JavaScript():
+            trace.record_program(inputs.values())
             try:
                 await run_javascript(step, definition.runs, action.directory, _add_placeholder_token(remote, inputs))
             except JobStepFailed as error:
                 raise JobStepFailed(f"{error}{_format_token_hint(definition, inputs)}", error.already_logged) from None
         case Docker():
+            trace.block("it uses a container action")
             await run_docker(step, definition.runs, action.directory, inputs)
         case _:
             assert_never(definition.runs)

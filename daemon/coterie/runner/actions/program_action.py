@@ -58,6 +58,7 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
     await step.log_start((*format_section("with", inputs), *format_section("env", step.env)))
     if read_guarded(script, step.job.readable_root, 0) is None:
         raise JobStepFailed(f"File not found: '{script}'")
+    await step.job.config.trace.record_javascript(script, step.job.readable_root)
     node = await find_node(step, action.node, env) if container is None else await container.find_node()
     preload = ("--require", env[NODE_HOOK_VARIABLE]) if NODE_HOOK_VARIABLE in env else ()
     workspace = step.job.config.workspace

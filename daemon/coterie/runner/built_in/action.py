@@ -11,6 +11,7 @@ from typing import Literal, Protocol
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.files.exchange import ExchangeDirectory
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.output.masks import Masker
 from coterie.runner.spares import JobSpares
 from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
@@ -72,6 +73,7 @@ class ActionCall:
     host_variables: Mapping[str, str] = field(default_factory=dict[str, str])
     """The value that `variables` has outside the container."""
     job_status: Literal["success", "failure", "cancelled"] = "success"
+    trace: JobTrace = field(default_factory=JobTrace)
     outputs: dict[str, str] = field(default_factory=dict[str, str])
     state: dict[str, str] = field(default_factory=dict[str, str])
     env: dict[str, str] = field(default_factory=dict[str, str])

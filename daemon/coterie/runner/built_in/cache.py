@@ -65,6 +65,7 @@ async def _restore_and_report(call: ActionCall) -> str | None:
             raise ActionFailed(f"Failed to restore cache entry. Exiting as fail-on-cache-miss is set. Input key: {key}")
         call.write(f"Cache not found for input keys: {', '.join(keys)}")
         return None
+    call.trace.record_restore(cache)
     call.state[_MATCHED_STATE] = cache.key
     call.outputs["cache-hit"] = "true" if _is_same_key(cache.key, key) else "false"
     return cache.key

@@ -1,9 +1,10 @@
 """The logic that setup actions share. A missing tool is downloaded once and then stored as a cache."""
 
 import hashlib
+import json
 import platform
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -12,12 +13,14 @@ from coterie.runner.built_in.cache import CACHE_RESTORE, CACHE_SAVE
 from coterie.runner.built_in.helper_process import run_helper
 from coterie.system.locations import get_home_dir
 from coterie.system.machine import get_architecture
+from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json
 
 NO_TOKEN_NEEDED: Final = "downloads need no token"
 _ARCHITECTURE_ALIASES: Final = {"amd64": "x64", "x86_64": "x64", "aarch64": "arm64"}
 _SOURCE_OPTIONS: Final = ("variant", "mirror", "go-download-base-url", "early-access")
+_OWN_SOURCE_OPTIONS: Final = frozenset({"mirror", "mirror-token", "go-download-base-url", "jdk-file"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,14 +58,11 @@ async def _select_and_install(
     call: ActionCall, kind: str, request: str, options: Mapping[str, str | bool]
 ) -> Installation:
     arguments: dict[str, Json] = {"kind": kind, **get_tool_locations(call)}
-    arguments["options"] = {name: str(value) for name, value in options.items() if value}
-    # Builds from another source, or of another variant, are different tools.
-    source = "".join(f"-{options[name]}" for name in _SOURCE_OPTIONS if options.get(name))
-    prefix = f"tool-{kind}-{platform.node()}-{hashlib.sha256(source.encode()).hexdigest()[:8]}-"
-    authority = get_planned_authority(call.submission)
-    scopes = authority.cache_scopes
-    keys = {cache.key for cache in call.store.list_caches() if cache.key.startswith(prefix) and cache.scope in scopes}
-    downloaded: list[Json] = [key.removeprefix(prefix) for key in keys]
+    given = {name: str(value) for name, value in options.items() if value}
+    arguments["options"] = {**given}
+    prefix, authority = _build_key_prefix(kind, given), get_planned_authority(call.submission)
+    caches = (cache for cache in call.store.list_caches() if cache.scope in authority.cache_scopes)
+    downloaded: list[Json] = [*list_downloaded(caches, kind, given)]
     response = await _run_task(call, "select", {**arguments, "request": request, "downloaded": downloaded})
     if "download_dir" in response:
         version = str(response.get("version"))
@@ -73,7 +73,28 @@ async def _select_and_install(
         response = await _run_task(call, "install", {**arguments, "version": version})
         if outputs.get("cache-hit") != "true" and "save" in authority.cache_access:
             await CACHE_SAVE.main(cache_call)
+    if call.container is None and is_comparable(given):
+        call.trace.record_input(f"tool {json.dumps([kind, request, given])}", str(response.get("selected")))
+    else:
+        call.trace.block(f"its version of {kind} comes from a container or from a source of its own")
     return Installation(str(response.get("version")), str(response.get("directory")))
+
+
+def is_comparable(options: Mapping[str, str]) -> bool:
+    """Return whether a version can be selected outside a job. The daemon uses no server or file that a job names."""
+    return _OWN_SOURCE_OPTIONS.isdisjoint(options)
+
+
+def list_downloaded(caches: Iterable[Cache], kind: str, options: Mapping[str, str]) -> list[str]:
+    """Return the versions of a tool that this machine has saved in `caches`."""
+    prefix = _build_key_prefix(kind, options)
+    return list({cache.key.removeprefix(prefix) for cache in caches if cache.key.startswith(prefix)})
+
+
+def _build_key_prefix(kind: str, options: Mapping[str, str]) -> str:
+    # Builds from another source, or of another variant, are different tools.
+    source = "".join(f"-{options[name]}" for name in _SOURCE_OPTIONS if options.get(name))
+    return f"tool-{kind}-{platform.node()}-{hashlib.sha256(source.encode()).hexdigest()[:8]}-"
 
 
 async def _run_task(call: ActionCall, task: str, arguments: Mapping[str, Json]) -> dict[str, Json]:

@@ -12,10 +12,11 @@ from typing import Final
 from coterie.runner.containers.engine import EngineClient, EngineFailed
 from coterie.runner.containers.engines import OWNER_LABEL, ContainerInfo, inspect
 from coterie.runner.containers.images import StoredImages
-from coterie.runner.containers.pulls import ImagePuller
+from coterie.runner.containers.pulls import ImagePuller, find_image
 from coterie.runner.containers.rules import ContainerRules, format_port_option
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.containers.usage import ContainerUsage
+from coterie.runner.jobs.job_trace import UNKNOWN_IMAGES, JobTrace
 from coterie.runner.steps.step_use import JobStepFailed
 
 CI_VARIABLES: Final[Mapping[str, str]] = {"CI": "true", "GITHUB_ACTIONS": "true"}
@@ -39,6 +40,7 @@ class ContainerFactory:
     rules: ContainerRules
     write: Callable[[str], None]
     stored: StoredImages | None = None
+    trace: JobTrace = field(default_factory=JobTrace)
     images: list[str] = field(default_factory=list[str])
     usage: ContainerUsage = field(default_factory=ContainerUsage)
 
@@ -82,6 +84,11 @@ class ContainerFactory:
         """Pull the image if necessary and return its local name. Raise JobStepFailed on failure."""
         image = await (self.stored or self.puller).ensure(spec)
         self.images.append(image)
+        if self.trace.is_enabled and "@" not in spec.image:  # a digest is part of the job's definition
+            found = None if self.stored else await find_image(self.client.engine, image)
+            self.trace.record_input(f"image {spec.image}", found.id if found else image)
+            if "--pull" in spec.options or "--platform" in spec.options:
+                self.trace.block(UNKNOWN_IMAGES)
         return image
 
 

@@ -135,6 +135,12 @@ class JobImageStores:
         return self.private, *self.inherited, self.shared
 
 
+def find_stored_image(directory: Path, scopes: Sequence[str], name: str) -> StoredImage | None:
+    """Return the image that a job with these cache scopes would find, without opening the stores."""
+    stores = (ImageStore(directory / store) for store in (*map(hash_name, scopes), _SHARED))
+    return next(filter(None, (store.find(name) for store in stores)), None)
+
+
 @asynccontextmanager
 async def open_job_stores(
     directory: Path, scopes: Sequence[str], temporary_dir: Path | None

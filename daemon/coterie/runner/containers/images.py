@@ -1,12 +1,14 @@
 """Makes the images that a workflow names available to a job's own engine, through the machine's image stores."""
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from coterie.runner.containers.engine import Engine, EngineFailed
 from coterie.runner.containers.image_names import is_official_image, qualify_image_name
-from coterie.runner.containers.image_stores import ImageStore, JobImageStores, StoredImage
+from coterie.runner.containers.image_stores import ImageStore, JobImageStores, StoredImage, find_stored_image
 from coterie.runner.containers.pulls import ImagePuller, find_image, validate_image_name
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
@@ -77,6 +79,14 @@ class StoredImages:
 
     def _open(self, store: ImageStore) -> Engine:
         return store.build_engine(self.job.client.engine.program)
+
+
+async def predict_image_id(engine: Engine, directory: Path, scopes: Sequence[str], name: str) -> str:
+    """Return the ID of the image that a job would use, or "" if it would pull one. May raise JobStepFailed."""
+    if local := await find_image(engine, validate_image_name(name)):
+        return local.id
+    stored = find_stored_image(directory, scopes, name)
+    return stored.id if stored and unix_ms() - stored.pulled_ms < TAG_AGE_MS_MAX else ""
 
 
 def list_base_images(dockerfile: str) -> list[str]:

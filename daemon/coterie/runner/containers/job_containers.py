@@ -19,6 +19,7 @@ from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, gene
 from coterie.runner.containers.job_engine import JobEngineService
 from coterie.runner.containers.workspace_mover import WorkspaceMover
 from coterie.runner.files.exchange import ExchangeDirectory
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
@@ -68,6 +69,7 @@ class ContainerJobConfig:
     kill_switch: KillSwitch = field(default_factory=KillSwitch)
     own_engine: "tuple[JobEngineService, JobImageStores] | None" = None
     engine_remedy: str = ""
+    trace: JobTrace = field(default_factory=JobTrace)
 
 
 class JobContainers:
@@ -136,7 +138,7 @@ class JobContainers:
         rules = ContainerRules(
             engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
         )
-        factory = ContainerFactory(puller, rules, setup.write, stored)
+        factory = ContainerFactory(puller, rules, setup.write, stored, setup.trace)
         if stored is None:
             self._nursery.start_soon(self._engines.remove_orphans)
             self._nursery.start_soon(self._sample_usage, factory)

@@ -49,9 +49,25 @@ def select(
     return {"version": str(version), "download_dir": str(tool.get_download_dir(version)), "warnings": tool.warnings}
 
 
+def predict(
+    kind: str, home: str, cache: str, options: Mapping[str, str], request: str, downloaded: list[str], may_list: bool
+) -> dict[str, str]:
+    """Return the `version` that `select` would choose, if that is certain. Nothing is installed."""
+    tool = _create_tool(kind, home, cache, options)
+    available = {*tool.find_installed(), *filter(None, map(parse_version, downloaded))}
+    version = _pick_without_listing(tool, request, available)
+    version = version or (_choose_version(tool, request, available) if may_list else None)
+    return {"version": str(version)} if version and not tool.warnings else {}
+
+
+def _pick_without_listing(tool: Tool, request: str, available: Collection[Version]) -> Version | None:
+    is_range = tool.get_offline_range(request) is None
+    return _pick(tool, available, request) if is_range and not tool.options.get("check-latest") else None
+
+
 def _choose_version(tool: Tool, request: str, available: Collection[Version]) -> Version:
     offline_range, check_latest = tool.get_offline_range(request), tool.options.get("check-latest")
-    if offline_range is None and not check_latest and (version := _pick(tool, available, request)):
+    if version := _pick_without_listing(tool, request, available):
         return version
     try:
         releases = _list_releases(tool, request)
@@ -97,7 +113,7 @@ def _describe_missing(tool: Tool, request: str, available: Collection[Version], 
 def install(kind: str, home: str, cache: str, options: Mapping[str, str], version: str) -> dict[str, object]:
     """Download a version unless it has been restored, and prepare it.
 
-    Return its `version` as the action outputs it, its `directory`, and `warnings`.
+    Return its `version` as the action outputs it, the plain version as `selected`, its `directory`, and `warnings`.
     """
     tool, parsed = _create_tool(kind, home, cache, options), parse_version(version)
     assert parsed is not None, "`select` returned this version"
@@ -145,7 +161,12 @@ def _prepare(tool: Tool, version: Version, program: str) -> dict[str, object]:
     if directory.is_relative_to(tool.cache) and not marker.exists():  # a container's user may not own an existing one
         marker.touch()
     log_line(f"Using {tool.name} {version} from {program}")
-    return {"version": tool.describe(version, directory), "directory": str(directory), "warnings": tool.warnings}
+    return {
+        "version": tool.describe(version, directory),
+        "selected": str(version),
+        "directory": str(directory),
+        "warnings": tool.warnings,
+    }
 
 
 def create_python_shims(home: str, cache: str, directory: str) -> dict[str, str]:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, cast
 
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.output.masks import Masker
 from coterie.sandbox.workspace import Workspace
 from coterie.system.machine import get_architecture
@@ -111,6 +112,7 @@ class JobConfig:
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     masker: Masker = field(default_factory=Masker)
     host_urls: Mapping[str, str] = field(default_factory=dict[str, str])
+    trace: JobTrace = field(default_factory=JobTrace)
 
 
 def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:

@@ -41,6 +41,7 @@ class EngineSetup:
     remedy: str = ""
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     prepared: tuple[JobEngineConfig, socket.socket, JobImageStores] | None = None
+    has_layers: bool = False
 
     def create_service(self, processes: JobProcesses) -> tuple[JobEngineService, JobImageStores] | None:
         if self.prepared is None:
@@ -94,7 +95,7 @@ async def prepare_engine(
             with translate_disk_errors(config.client_dir):
                 listener = stack.enter_context(config.listen())
                 os.symlink(podman, workspace.support / LAST_RESORT_DIR / "docker")
-            yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores))
+            yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores), bool(sets))
             # The files of a deployment's image may have secrets that other branches must not read.
             if images.saves and job.environment is None and config.has_storage:
                 await _save_layers(layers, JobStorage(job_dir, config.storage), sets, images)

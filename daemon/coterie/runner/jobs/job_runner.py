@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from coterie.ports.relay import NO_IDENTITY, TOKEN_PREFIX
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
@@ -37,6 +38,7 @@ from coterie.runner.jobs.environment import (
 )
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
+from coterie.runner.jobs.job_trace import UNKNOWN_IMAGES
 from coterie.runner.jobs.sandboxes import Sandboxes, SandboxSettings, complete_isolation
 from coterie.runner.jobs.task_access import grant_task_access
 from coterie.runner.jobs.tool_cache import link_tool_caches
@@ -154,7 +156,7 @@ class JobRunner:
     ) -> None:
         self.settings = settings
         self._work_dir = work_dir
-        self._image_dir = settings.image_dir or work_dir.with_name("images")
+        self.image_dir = settings.image_dir or work_dir.with_name("images")
         self._workspaces = Workspaces(work_dir)
         self._removal = WorkspaceCleaner(work_dir, defer_large_removals)
         self._groups = ControlGroups({}) if settings.job_limits == ResourceLimits() else find_control_groups()
@@ -182,7 +184,7 @@ class JobRunner:
             await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
-                nursery.start_soon(keep_stores_clean, self._image_dir)
+                nursery.start_soon(keep_stores_clean, self.image_dir)
                 yield isolation
                 nursery.cancel_scope.cancel()
 
@@ -240,7 +242,8 @@ class JobRunner:
             labels, settings = request.job.labels, self.settings
             gpu_count = parse_request(labels, settings.explicit_labels).gpus
             shared = settings.shares_gpus or parse_request(labels).gpus > 0
-            async with self._gpus.acquire(gpu_count, shared=shared) as gpus:
+            watch = config.trace.watch_event_file(workspace.files / "event.json")
+            async with self._gpus.acquire(gpu_count, shared=shared) as gpus, watch:
                 outcome = await self._run_steps(request, gpus)
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
@@ -292,7 +295,7 @@ class JobRunner:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
-        repository = request.config.submission.git.repository
+        repository, trace = request.config.submission.git.repository, request.config.trace
         workspace, mirrors = request.config.workspace, settings.mirrors
         if is_strict:
             mirrors = mirrors.without_credentials()
@@ -309,7 +312,9 @@ class JobRunner:
             env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
         installations = link_tool_caches(workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
-        store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access, request.debugger)
+        store = GuardedArtifactStore(
+            request.store, request.config.masker, request.cache_access, request.debugger, trace
+        )
         confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
         log.handle_line(f"Network: {confinement.network_description}")
         async with AsyncExitStack() as stack:
@@ -331,7 +336,7 @@ class JobRunner:
                 network=confinement.network,
                 has_private_network=confinement.network and confinement.slirp_program is not None,
                 gpus=gpus,
-                variables={**prepare_container_environment(workspace, mirrors), **_select_added(settings.env)},
+                variables={**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)},
                 tools=installations,
                 token_files=confinement.token_files,
                 is_strict=is_strict,
@@ -339,8 +344,9 @@ class JobRunner:
                 uses_machine_logins=authority.is_trusted
                 and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
+                trace=trace,
             )
-            images = ImageAccess(self._image_dir, authority, request.cache_access, request.config.masker, setup.write)
+            images = ImageAccess(self.image_dir, authority, request.cache_access, request.config.masker, setup.write)
             engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
             actions.has_own_engine = engine.prepared is not None and not has_remote_builder(request.job)
             request = replace(
@@ -360,7 +366,9 @@ class JobRunner:
             ):
                 for port in confinement.loopback_ports:
                     await _open_port(processes, port)
-                actions.sources = replace(actions.sources, find_shared=gateway.find_shared if gateway else None)
+                actions.sources = replace(
+                    actions.sources, find_shared=gateway.find_shared if gateway else None, trace=trace
+                )
                 tools = JobResources(
                     processes=processes,
                     containers=containers,
@@ -385,6 +393,10 @@ class JobRunner:
                     with trio.CancelScope(shield=True):
                         await containers.stop_own_engine()
                         await processes.kill_all()
+        if containers.has_used_own_engine and (
+            engine.has_layers or not (request.job.container or request.job.services)
+        ):
+            trace.block(UNKNOWN_IMAGES)
         self._sandboxes.save_probe()
         outcome.reason = request.config.masker.mask(outcome.reason)
         if processes.orphans_killed and not containers.has_used_own_engine:
@@ -408,6 +420,8 @@ class JobRunner:
                         task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, "")
                     )
                 )
+            if online and not (token and token.value.startswith(TOKEN_PREFIX)):
+                config.trace.block("the use of its token cannot be observed")
             if token is not None:
                 from coterie.runner.service.gateway import open_gateway
 
@@ -425,8 +439,6 @@ class JobRunner:
                 open_port = partial(_open_port, processes)
                 await stack.enter_async_context(serve_identity(gateway, token.identity, open_port, write))
             elif names_identity(permissions):
-                from coterie.ports.relay import NO_IDENTITY
-
                 reason = token.identity if token else "it needs network access, and an event of an added repository"
                 write(f"##[warning]{NO_IDENTITY}: {reason}")
             yield gateway
@@ -465,7 +477,7 @@ def _open_toolkit_service(
     ).open()
 
 
-def _select_added(env: Mapping[str, str]) -> dict[str, str]:
+def select_added_variables(env: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that the machine's owner added. The others describe the host, and do not suit containers."""
     return {name: value for name, value in env.items() if name not in (*INHERITED_VARIABLES, *HOST_ONLY_VARIABLES)}
 

@@ -22,6 +22,7 @@ from coterie.runner.jobs.contexts import (
     build_default_variables,
     build_fixed_variables,
 )
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.output.masks import MaskedLog, Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_lines import StepLines
@@ -39,6 +40,7 @@ from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.expressions import ExpressionError, Function
+from coterie_protocols.workflow.expressions.evaluator import ObservedFunctions
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob
 
@@ -142,7 +144,8 @@ class JobRuntimeState:
         """
         if status is None or self.progress == "cancelled":
             status = self.progress
-        return {**build_status_functions(status), "hashFiles": self.hashes.get_hash}
+        functions, trace = {**build_status_functions(status), "hashFiles": self.hashes.get_hash}, self.config.trace
+        return ObservedFunctions(functions, trace.record_expression) if trace.is_enabled else functions
 
     async def connect_container(self) -> None:
         """Make the job's token work in the job container, if the job has both."""
@@ -254,12 +257,15 @@ class GuardedArtifactStore:
         masker: Masker,
         cache_access: CacheAccess = FULL_CACHE_ACCESS,
         debugger: "Debugger | None" = None,
+        trace: JobTrace | None = None,
     ) -> None:
+        self._trace = trace or JobTrace()
         self._debugger = debugger
         self._store = store
         self._cache_access = cache_access
         self._masker = masker
         self._tolerant_steps = 0
+        self._uploaded: set[str] = set()
 
     @contextmanager
     def tolerate_conflicts(self) -> Generator[None]:
@@ -271,9 +277,12 @@ class GuardedArtifactStore:
             self._tolerant_steps -= 1
 
     def list_artifacts(self) -> tuple[Artifact, ...]:
-        return self._store.list_artifacts()
+        artifacts = self._store.list_artifacts()
+        self._trace.record_artifacts(artifact for artifact in artifacts if artifact.name not in self._uploaded)
+        return artifacts
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
+        self._trace.block("it read the artifacts of another run")
         return self._store.list_run_artifacts(run)
 
     def has_artifact(self, name: str) -> bool:
@@ -282,9 +291,11 @@ class GuardedArtifactStore:
     def add_artifact(self, artifact: Artifact) -> None:
         """Store an artifact. Raise UserError if its name contains a secret."""
         self._reject_secret("the artifact name", artifact.name)
+        self._uploaded.add(artifact.name)
         self._store.add_artifact(replace(artifact, is_exclusive=False) if self._tolerant_steps else artifact)
 
     def delete_artifact(self, name: str) -> None:
+        self._trace.block("it deleted an artifact")
         self._store.delete_artifact(name)
 
     def list_caches(self) -> Iterable[Cache]:
@@ -300,13 +311,19 @@ class GuardedArtifactStore:
                 "event is a push, a schedule or a dispatch"
             )
         self._reject_secret("the cache key", cache.key)
+        self._trace.saved.append(cache)
         self._store.add_cache(cache)
 
     def put_file(self, path: Path) -> Cid:
         return self._store.put_file(path)
 
     async def fetch(self, blob: Cid) -> Path:
-        return await self._store.fetch(blob)
+        path = await self._store.fetch(blob)
+        if self._trace.is_enabled:
+            for cache in self.list_caches():
+                if cache.blob == blob:
+                    self._trace.record_restore(cache)
+        return path
 
     def _reject_secret(self, description: str, text: str) -> None:
         if self._masker.reveals_secret(text):

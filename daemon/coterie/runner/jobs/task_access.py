@@ -5,6 +5,7 @@ import sys
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -40,7 +41,8 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
     if api is None or hosts_runner or not get_planned_authority(config.submission).is_trusted:
         yield replace(config, base_env=env)
         return
-    identity = JobIdentity(config.task.run, config.task.owners, config.masker.reveals_secret)
+    on_request = partial(config.trace.block, "it used worker tasks")
+    identity = JobIdentity(config.task.run, config.task.owners, config.masker.reveals_secret, on_request)
     async with api.open(socket_path, identity) as token:
         config.masker.add(token)
         yield replace(config, base_env={**env, JOB_TOKEN_VARIABLE: token})

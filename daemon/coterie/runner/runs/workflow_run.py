@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from coterie.ports.debugger import Debugger
     from coterie.ports.job_api import JobApi
     from coterie.ports.relay import TokenIssuer
+    from coterie.runner.reuse.job_reuse import JobReuse
 
 
 class RunObserver(Protocol):
@@ -72,6 +73,7 @@ class RunExecutionRequest:
     reservation: Reservation | None = None
     api: "JobApi | None" = None
     tokens: "TokenIssuer | None" = None
+    reuse: "JobReuse | None" = None
 
 
 class WorkflowRun(JobEvaluator):
@@ -124,9 +126,9 @@ class WorkflowRun(JobEvaluator):
             log.handle_line(f"##[error]{denial}")
             outcome = JobOutcome("failure", denial)
         else:
-            outcome = await self._jobs.run(
-                self._build_job_request(job, self._build_config(job.workflow, job.planned, job.id), log)
-            )
+            request = self._build_job_request(job, self._build_config(job.workflow, job.planned, job.id), log)
+            reuse = self._request.reuse
+            outcome = await (reuse.run(request, job.workflow) if reuse else self._jobs.run(request))
         del self._cancellations[job]
         self.machine.finish_job(job, outcome)
 

@@ -34,6 +34,7 @@ from coterie.ports.relay import (
 from coterie.runner.actions.action_sources import PrivateRemote
 from coterie.runner.job_helpers.git_program import LFS_URL_VARIABLE
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.service.gh_config import GhConfig, open_gh_config
 from coterie.runner.service.service import LOOPBACK, TOKEN_S
 from coterie_protocols.workflow.model import PlannedJob
@@ -157,7 +158,7 @@ async def open_gateway(
     needs_gh = may_call_api and token.value.startswith(TOKEN_PREFIX)
     with listener.socket, open_gh_config(config.workspace, token.value) if needs_gh else nullcontext() as gh:
         async with trio.open_nursery() as nursery:
-            forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX))
+            forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX), config.trace)
 
             def serve(opened: trio.SocketListener) -> None:
                 nursery.start_soon(trio.serve_listeners, forward, [opened])
@@ -170,8 +171,9 @@ async def open_gateway(
 
 
 async def _forward(
-    token: JobToken, tls: ssl.SSLContext | None, slots: trio.Semaphore, stream: trio.SocketStream
+    token: JobToken, tls: ssl.SSLContext | None, slots: trio.Semaphore, trace: JobTrace, stream: trio.SocketStream
 ) -> None:
+    trace.record_connection()
     with suppress(trio.BrokenResourceError, trio.TooSlowError, ConnectionError):  # the client has gone away
         with trio.fail_after(HANDSHAKE_S_MAX):
             is_tunnel = await stream.socket.recv(1, MSG_PEEK) == b"C"  # CONNECT is the only method with this initial

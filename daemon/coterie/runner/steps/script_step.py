@@ -55,6 +55,7 @@ async def run_script(step: StepContext) -> None:
     text, shell, directory = await step.evaluate_with_hashes(
         lambda: (step.render(definition.run), step.render(definition.shell), step.render(definition.working_directory))
     )
+    step.job.config.trace.record_program((text, shell or defaults.shell or "", *map(str, step.env.values())))
     env = step.build_variables()
     command = await _prepare_command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
     await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))

@@ -229,6 +229,8 @@ def _conclude(step: StepContext, state: _StageState) -> Status:
     The results of a background step are published later, when another step waits for it.
     """
     conclusion = state.outcome
+    if conclusion == "failure":  # the cause may have been temporary
+        step.job.config.trace.block("it tolerated the failure of a step")
     if conclusion == "failure" and state.has_started and _should_continue_on_error(step):
         conclusion = "success"
     publish = partial(_publish_results, step, state.outcome, conclusion)

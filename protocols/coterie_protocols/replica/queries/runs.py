@@ -259,7 +259,7 @@ class RunQueries:
         return reruns.is_faithful_rerun(run, self._state)
 
     def find_result_source(self, run: Run, task: str) -> Run | None:
-        """Return the earlier run that executed a task whose result this rerun reuses."""
+        """Return the earlier run that executed a task whose result this run reuses."""
         return reruns.find_result_source(run, task, self._state)
 
     def get_next_attempt(self, run: Run) -> int:

@@ -1,7 +1,7 @@
 """Evaluate a parsed expression against contexts and functions."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, assert_never
 
 from coterie_protocols.workflow.expressions.functions import BUILT_IN, Function
@@ -37,6 +37,14 @@ from coterie_protocols.workflow.model import Json
 NO_FUNCTIONS: Final[Mapping[str, Function]] = {}
 
 
+class ObservedFunctions(dict[str, Function]):
+    """Functions with an observer, which is given each expression that is evaluated with them."""
+
+    def __init__(self, functions: Mapping[str, Function], observe: Callable[[Expression], None]) -> None:
+        super().__init__(functions)
+        self.observe = observe
+
+
 def evaluate(
     expression: str | Expression,
     contexts: Mapping[str, Json],
@@ -51,6 +59,8 @@ def evaluate(
         expression = parse_expression(expression, CONTEXTS.union(name.lower() for name in contexts))
     if expression.tree is None:
         return None
+    if isinstance(functions, ObservedFunctions):
+        functions.observe(expression)
     return _Evaluator(contexts, functions).evaluate_node(expression.tree)
 
 

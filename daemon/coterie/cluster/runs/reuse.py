@@ -1,0 +1,156 @@
+"""Finds the earlier results that a task could reuse, and describes the decisions that members have recorded."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+import trio
+
+from coterie.formats.humanize import format_names
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.ports.reuse import Probe
+from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.clock.reuse import ReuseRecord
+from coterie_protocols.effects import StartTask
+from coterie_protocols.errors import UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.names import RUN_CHARS_SHOWN
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling import reuse
+from coterie_protocols.scheduling.reuse import Candidate, Demand, Verdict
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.sync.messages import REUSE_VERSION
+
+RUNS_COMPARED_MAX: Final = 16
+"""The number of the newest runs of a workflow and tree whose results are considered."""
+PROBE_S_MAX: Final = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class ResultFinder:
+    """Looks up earlier results for the tasks that this machine has claimed."""
+
+    replica: Replica
+    fetcher: BlobFetcher
+    wall_ms: Callable[[], int]
+
+    def open(self, task: StartTask) -> "TaskLookup | None":
+        """Return the earlier results of a task, or None unless it belongs to an added repository."""
+        run, repositories = self.replica.runs.get(task.run), self.replica.coterie.repositories
+        provenance = run and repositories.get_provenance(run)
+        repository = repositories.get(provenance.repository_id) if provenance else None
+        if not (run and run.submission and provenance and repository) or repository.mode != "added":
+            return None
+        obstacle = self._find_run_obstacle(run, provenance)
+        refusal = obstacle or reuse.find_trigger_obstacle(run.submission.op) or self._find_older_members(run)
+        candidates = () if refusal else tuple(self._iter_candidates(run, task.task, provenance))
+        is_enabled = bool(repository.reuse_results)
+        permissions = repository.default_permissions
+        return TaskLookup(is_enabled, obstacle, provenance.tree, permissions, self, task, refusal, candidates)
+
+    def _find_run_obstacle(self, run: Run, provenance: Provenance) -> str:
+        own, original = run.submission, self.replica.runs.get_original(run).submission
+        if own is None or original is None or own.op.source != original.op.source:
+            return "it is part of a rerun with other files"
+        return reuse.find_run_obstacle(own.op, provenance)
+
+    def _find_older_members(self, run: Run) -> str:
+        if older := self.replica.members.find_older_than(REUSE_VERSION):
+            return f"{format_names(sorted(map(self.replica.members.get_name, older)))} must be upgraded to 0.4.0 first"
+        return "its run follows the rules of an older release" if run.sequence is None else ""
+
+    def _iter_candidates(self, run: Run, task: str, own: Provenance) -> Iterator[Candidate]:
+        runs, origin = self.replica.runs, run.origin
+        assert origin is not None, "only submitted runs have tasks"
+        namesakes = (
+            other
+            for other in reversed(runs.all)
+            if other is not run and other.origin and (other.origin.tree, other.origin.file) == (own.tree, origin.file)
+        )
+        for other in islice(namesakes, RUNS_COMPARED_MAX):
+            provenance = self.replica.coterie.repositories.get_provenance(other)
+            done = runs.get_task(other, task).done if task in other.specs else None
+            if not (provenance and other.origin and done and done.op.reuse and done.op.reuse.inputs):
+                continue
+            if provenance.repository_id == own.repository_id and not self._find_run_obstacle(other, provenance):
+                is_same_ref = (other.origin.ref, provenance.pull_request) == (origin.ref, own.pull_request)
+                obstacle = self.find_finality_obstacle(other) or self.find_machine_obstacle(
+                    done.header.author, run, task
+                )
+                yield Candidate(other.id, done.op, done.op.reuse, is_same_ref, obstacle)
+
+    def find_finality_obstacle(self, run: Run) -> str:
+        return "" if self.replica.finality.get_state(run) == "final" else "its result is not final"
+
+    def find_machine_obstacle(self, peer: PeerId, run: Run, task: str) -> str:
+        """Return why a member's results do not count for a task: it would not be given that task now."""
+        capacity, spec = self.replica.capacity, run.specs[task]
+        if (
+            self.replica.members.may(peer, "work")
+            and capacity.offers(peer, spec.requested_labels)
+            and not capacity.get_policy_rejection(peer, capacity.get_task_facts(run, spec))
+        ):
+            return ""
+        return f"it ran on {self.replica.members.get_name(peer)}, which may not run this job"
+
+
+@dataclass(slots=True)
+class TaskLookup:
+    """Implements `ports.reuse.EarlierResults`. `refusal` says why the task takes no result."""
+
+    is_enabled: bool
+    obstacle: str
+    tree: str
+    default_permissions: str
+    finder: ResultFinder
+    task: StartTask
+    refusal: str
+    candidates: tuple[Candidate, ...]
+
+    async def find(self, demand: Demand, probe: Probe) -> Verdict:
+        if self.refusal:
+            return Verdict(note=self.refusal)
+        known: dict[str, str] = {}
+
+        async def learn(name: str) -> None:
+            known[name] = await probe(name)
+
+        deadline = trio.current_time() + PROBE_S_MAX
+        while (verdict := reuse.decide(demand, self.candidates, known, self.finder.wall_ms())).unknown:
+            known |= dict.fromkeys(verdict.unknown, "")  # an input that takes too long stays unknown
+            with trio.move_on_at(deadline):
+                async with trio.open_nursery() as nursery:
+                    for name in verdict.unknown:
+                        nursery.start_soon(learn, name)
+        if verdict.match is None or not self.is_enabled:
+            return verdict
+        done = verdict.match.done
+        blobs = [blob for blob in (done.steps, *(item.blob for item in done.artifacts if item.size_bytes)) if blob]
+        try:
+            await self.finder.fetcher.require(blobs, (), member=self.task.account)
+        except UserError as error:
+            return Verdict(note=f"the files of run {done.run[:RUN_CHARS_SHOWN]} are gone: {error.message}")
+        return verdict
+
+
+def describe_reuse(record: ReuseRecord | None) -> str:
+    """Return why a job was or was not reused."""
+    if record is None:
+        return ""
+    source = (record.source or "")[:RUN_CHARS_SHOWN]
+    if record.state == "reused":
+        return f"not run, because the job had the same tree and the same inputs in run {source}"
+    note = f"with `coterie repository add --reuse-results`, it would have used run {source}" if source else record.note
+    is_worth_saying = record.obstacle not in ("", reuse.FAILED) and not note.endswith(record.obstacle)
+    return f"not reused: {note}" + (f"\nlater jobs cannot reuse it: {record.obstacle}" if is_worth_saying else "")
+
+
+def measure_savings(run: Run, runs: RunQueries) -> tuple[float, float]:
+    """Return the seconds of job time that reuse saved in a run, and those that it would have saved if it were on."""
+    totals = {"reused": 0.0, "off": 0.0, "ran": 0.0}
+    for op in (done.op for done in runs.get_results(run)):
+        if op.reuse is not None and op.reuse.source:
+            totals[op.reuse.state] += max(0, op.ended_ms - op.started_ms) / 1000
+    return totals["reused"], totals["off"]

@@ -1,0 +1,114 @@
+"""Records what a running job depends on, so that a later job can tell whether it is identical."""
+
+import re
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coterie.sandbox.untrusted_files import read_guarded
+from coterie_protocols.clock.job_files import Artifact, Cache
+from coterie_protocols.workflow.context_paths import find_expression_paths, find_program_paths
+from coterie_protocols.workflow.expressions import Expression
+from coterie_protocols.workflow.model import Json
+
+ARTIFACTS: Final = "artifacts"
+PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
+UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
+_ENGINE_COMMAND: Final = re.compile(r"(?<![\w./-])(?:docker|podman)(?:-compose)? +[a-z-]")
+_CHECKOUT: Final = "actions/checkout"
+
+
+@dataclass(slots=True)
+class JobTrace:
+    """The observations about one job. Unless it `is_enabled`, those that cost time are left out.
+
+    `paths` are the parts of contexts that the job read, and `inputs` has the values of its other inputs, by name.
+    `obstacle` is the first reason why its result is not reusable.
+    """
+
+    is_enabled: bool = False
+    paths: set[str] = field(default_factory=set[str])
+    inputs: dict[str, object] = field(default_factory=dict[str, object])
+    restored: set[str] = field(default_factory=set[str])
+    saved: list[Cache] = field(default_factory=list[Cache])
+    obstacle: str = ""
+    _has_run_program: bool = False
+
+    def block(self, reason: str) -> None:
+        self.obstacle = self.obstacle or reason
+
+    def record_input(self, name: str, value: object) -> None:
+        if self.inputs.setdefault(name, value) != value:
+            self.block(f"an input changed while it ran: {name}")
+
+    def record_expression(self, expression: Expression) -> None:
+        self.paths.update(find_expression_paths(expression))
+
+    def record_program(self, texts: Iterable[str]) -> None:
+        """Record the start of a script, or of an action with these inputs."""
+        self._has_run_program = True
+        for text in texts if self.is_enabled else ():
+            self.paths |= find_program_paths(text)
+            if _ENGINE_COMMAND.search(text):
+                self.block(UNKNOWN_IMAGES)
+
+    async def record_javascript(self, file: Path, root: Path) -> None:
+        """Record the default variables that an action's code names. Actions are usually bundled into one file."""
+        if self.is_enabled:
+            self.paths |= await trio.to_thread.run_sync(_find_paths_in_file, file, root)
+
+    def record_action(self, key: str, inputs: Mapping[str, str], github: Mapping[str, Json], step_id: str) -> None:
+        """Record the start of a built-in action."""
+        if key != _CHECKOUT:
+            self.record_program(())
+            if key.startswith(("docker/", "coterie/")):
+                self.block(f"it uses {key}")
+            return
+        given = {name.lower(): value.strip().lower() for name, value in inputs.items() if value.strip()}
+        if given.get("fetch-depth", "1") != "1" or given.get("fetch-tags") == "true":
+            self.block("it fetched more history")
+        is_own = given.get("repository") in (None, str(github["repository"]).lower())
+        if not is_own or given.get("ref") not in (None, github["sha"]):
+            self.block("it checked out another ref or repository")
+        if "ref" in given or not step_id.startswith("__"):  # expressions can read the outputs `commit` and `ref`
+            self.paths |= {"github.sha", "github.ref"}
+
+    def record_connection(self) -> None:
+        """Record a connection to the job's gateway. Until another step has started, only a checkout can make one."""
+        if self._has_run_program:
+            self.block("it used its token")
+
+    def record_restore(self, cache: Cache) -> None:
+        if all(cache.blob != own.blob for own in self.saved):
+            self.restored.add(cache.blob)
+
+    def record_artifacts(self, artifacts: Iterable[Artifact]) -> None:
+        """Record the artifacts of the run that the job could choose from."""
+        self.record_input(ARTIFACTS, describe_artifacts(artifacts))
+
+    @asynccontextmanager
+    async def watch_event_file(self, path: Path) -> AsyncGenerator[None]:
+        if not self.is_enabled:
+            yield
+            return
+        from coterie.system.file_watch import watch_for_open  # lazy: `coterie run` traces nothing
+
+        async with watch_for_open(path) as was_opened:
+            yield
+            if was_opened is None:
+                self.block("its machine cannot observe the event file; raise the sysctl fs.inotify.max_user_instances")
+            elif was_opened():
+                self.block("it read the event file")
+
+
+def describe_artifacts(artifacts: Iterable[Artifact]) -> object:
+    return sorted((artifact.name, artifact.blob) for artifact in artifacts)
+
+
+def _find_paths_in_file(file: Path, root: Path) -> set[str]:
+    code = read_guarded(file, root, PROGRAM_BYTES_MAX) or b""
+    return {"github"} if len(code) > PROGRAM_BYTES_MAX else find_program_paths(code.decode("latin-1"))

@@ -1,0 +1,109 @@
+"""Takes the result of an identical job instead of running one, or else runs the job and records its inputs."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from coterie.ports.reuse import EarlierResults
+from coterie.runner.jobs.contexts import build_runner_context
+from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_runner import JobRequest, JobRunner
+from coterie.runner.jobs.job_trace import JobTrace
+from coterie.runner.reuse.job_inputs import build_demand, build_external_contexts, describe_machine, find_job_obstacle
+from coterie.runner.reuse.probes import Probes
+from coterie.runner.runs.workflow_instance import WorkflowInstance
+from coterie_protocols.clock.reuse import ITEMS_MAX, TEXT_CHARS_MAX, ReuseRecord, ReuseState
+from coterie_protocols.identity import SigningKey
+from coterie_protocols.names import RUN_CHARS_SHOWN
+from coterie_protocols.results import is_failed_job
+from coterie_protocols.scheduling.reruns import to_task_result
+from coterie_protocols.scheduling.reuse import (
+    CONTEXT_PREFIX,
+    FAILED,
+    Candidate,
+    Demand,
+    Verdict,
+    digest_cache_name,
+    digest_input,
+)
+from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.context_paths import resolve_path
+from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.token_permissions import get_default_permissions
+
+_CANCELLED: Final = Verdict(note="it was cancelled")
+
+
+@dataclass(slots=True)
+class JobReuse:
+    """The reuse of one task's result. Call `complete` after `run`."""
+
+    earlier: EarlierResults
+    jobs: JobRunner
+    key: SigningKey
+    _record: ReuseRecord | None = None
+    _match: Candidate | None = None
+
+    async def run(self, request: JobRequest, workflow: WorkflowInstance) -> JobOutcome:
+        """Like `JobRunner.run`, but start nothing if an earlier result can take the job's place."""
+        earlier, default = self.earlier, get_default_permissions(self.earlier.default_permissions)
+        state: ReuseState = "ran" if earlier.is_enabled else "off"
+        obstacle = earlier.obstacle or find_job_obstacle(request, workflow, default)
+        if obstacle := obstacle or ("debug logging is on" if "debug" in build_runner_context(request.config) else ""):
+            self._record = ReuseRecord(state, note=obstacle)
+            return await self.jobs.run(request)
+        machine = describe_machine(self.jobs.settings, (await self.jobs.find_isolation()).level, self.key)
+        demand = build_demand(request, workflow, default, machine, earlier.tree)
+        contexts, verdict = build_external_contexts(request.config, request.job), _CANCELLED
+        if earlier.is_enabled:
+            with request.cancellation.interruptible():
+                verdict = await earlier.find(demand, Probes(self.jobs, request, demand, contexts).find_digest)
+        if verdict.match is not None:
+            return self._take(verdict.match, request)
+        trace = JobTrace(is_enabled=True)
+        outcome = await self.jobs.run(replace(request, config=replace(request.config, trace=trace)))
+        record = _build_record(state, trace, outcome, demand, contexts, request)
+
+        async def find_own_digest(name: str) -> str:
+            return record.inputs.get(name, "")
+
+        if not earlier.is_enabled:  # comparing afterward needs no probes, and so does not delay the job
+            verdict = await earlier.find(demand, find_own_digest)
+        source = verdict.match.run if verdict.match and not record.obstacle else None
+        self._record = replace(record, source=source, note=verdict.note or ("" if source else record.obstacle))
+        return outcome
+
+    def _take(self, match: Candidate, request: JobRequest) -> JobOutcome:
+        self._match, self._record = match, ReuseRecord("reused", match.run)
+        for artifact in match.done.artifacts:
+            request.store.add_artifact(artifact)
+        request.log.handle_line(f"The job did not run. Its result is that of run {match.run}.")
+        return JobOutcome("success")
+
+    def complete(self, result: TaskResult) -> TaskResult:
+        """Return the result to record. A reused one keeps its original outputs, log, steps and times."""
+        if (match := self._match) is not None:
+            result = replace(to_task_result(match.done), reason=f"reused from {match.run[:RUN_CHARS_SHOWN]}")
+        return replace(result, reuse=self._record)
+
+
+def _build_record(
+    state: ReuseState,
+    trace: JobTrace,
+    outcome: JobOutcome,
+    demand: Demand,
+    contexts: Mapping[str, Json],
+    request: JobRequest,
+) -> ReuseRecord:
+    paths = (path for path in sorted(trace.paths) if path.partition(".")[0] in contexts)
+    values = {CONTEXT_PREFIX + path: resolve_path(contexts, path) for path in paths} | trace.inputs
+    inputs = {name: digest_input(value) for name, value in values.items()} | dict(demand.inputs)
+    saved, masker = set(map(digest_cache_name, trace.saved)), request.config.masker
+    if max(len(inputs), len(trace.restored), len(saved)) > ITEMS_MAX or max(map(len, inputs)) > TEXT_CHARS_MAX:
+        trace.block("it has too many inputs")
+    if any(map(masker.reveals_secret, inputs)):
+        trace.block("the name of an input contains a masked value")
+    obstacle = FAILED if is_failed_job(outcome.status, outcome.reason) else masker.mask(trace.obstacle)
+    if obstacle:
+        return ReuseRecord(state, inputs=demand.inputs, obstacle=obstacle)
+    return ReuseRecord(state, inputs=inputs, restored=tuple(sorted(trace.restored)), saved=tuple(sorted(saved)))

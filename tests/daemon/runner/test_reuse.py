@@ -1,0 +1,365 @@
+"""A job runs for real as a pull request's, and a merge then takes its result only if every input is the same."""
+
+import os
+import sys
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+from typing import Any, Final
+
+import pytest
+
+from coterie.cluster.runs.reuse import TaskLookup
+from coterie.peer.artifact_store import BlobArtifactStore
+from coterie.ports.relay import TOKEN_PREFIX, JobToken
+from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.job_trace import JobTrace
+from coterie.runner.runner import LocalRunner
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
+from coterie_protocols.clock.op_limits import fit_to_limits
+from coterie_protocols.clock.ops import Artifact, Cache, Done, RunId
+from coterie_protocols.clock.reuse import ReuseRecord
+from coterie_protocols.encoding import compute_event_cid
+from coterie_protocols.errors import TryLater
+from coterie_protocols.identity import SigningKey
+from coterie_protocols.results import NeedResult
+from coterie_protocols.scheduling.reuse import Candidate
+from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.privileged_jobs import find_artifact_reader, list_privileged_jobs
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from support.git_repository import WorkTree
+from support.nightly import mark_nightly
+from support.runner_harness import (
+    NO_SERVICES,
+    RUN,
+    SHORT_GRACE,
+    RunnerHarness,
+    get_wall_ms,
+    make_single_job_workflow,
+)
+
+MAIN: Final = "refs/heads/main"
+GIT: Final = RunMetadata(sha="a" * 40, ref="refs/pull/1/merge", repository="me/it", actor="ada", default_branch="main")
+SETTINGS: Final = RunnerSettings(
+    env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=IsolationSettings("host")
+)
+CLAIM: Final = compute_event_cid(b"claim")
+
+
+@dataclass(frozen=True)
+class Inputs:
+    """Everything that a job is started with."""
+
+    workflow: str
+    git: RunMetadata = GIT
+    tree: str = "1"
+    payload: dict[str, Any] = field(default_factory=lambda: {"number": 1, "labels": ["a"]})
+    variables: dict[str, str] = field(default_factory=lambda: {"LEVEL": "1"})
+    needs: dict[str, NeedResult] = field(default_factory=dict)
+    artifacts: tuple[Artifact, ...] = ()
+    caches: tuple[Cache, ...] = ()
+    settings: RunnerSettings = SETTINGS
+    is_enabled: bool = True
+
+    def with_git(self, **entries: str) -> "Inputs":
+        return replace(self, git=self.git | RunMetadata(**entries))
+
+    def merged(self, **changes: Any) -> "Inputs":
+        return replace(self.with_git(sha="b" * 40, ref=MAIN), **changes)
+
+
+class Tokens:
+    @asynccontextmanager
+    async def issue(self, *_):
+        async def forward(stream) -> None:
+            await stream.send_all(b"HTTP/1.0 200 OK\r\n\r\n")
+
+        yield JobToken(TOKEN_PREFIX + os.urandom(8).hex(), {}, "/nowhere", forward, has_forge=False)
+
+
+class Machine(RunnerHarness):
+    """Runs the job `it`. Every result is final at once."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, SETTINGS)
+        self.results: list[tuple[Done, str]] = []
+
+    async def _require(self, blobs, *_, **__) -> None:
+        if not all(map(self.blobs.has, blobs)):
+            raise TryLater("no reachable peer has it")
+
+    async def start(self, inputs: Inputs) -> TaskResult:
+        plan, files = plan_workflow("test.yml", inputs.workflow, event="push"), {"test.yml": inputs.workflow}
+        submission = Submission(plan, "push", inputs.payload, {}, inputs.git, files, {"": inputs.variables})
+        task = self.make_task(inputs.workflow, "it", needs=inputs.needs)
+        task = replace(task, plan=self.blobs.put(encode_submission(submission)))
+        finder: Any = SimpleNamespace(wall_ms=get_wall_ms, fetcher=SimpleNamespace(require=self._require))
+        found = tuple(Candidate(done.run, done, done.reuse, ref == inputs.git.ref) for done, ref in self.results)
+        lookup = TaskLookup(inputs.is_enabled, "", inputs.tree, "", finder, task, "", found)
+        services = replace(NO_SERVICES, tokens=Tokens(), find_earlier_results=lambda _: lookup)
+        self.jobs.configure(inputs.settings)
+        self.runner = LocalRunner(self.jobs, self.blobs, get_wall_ms, SigningKey(bytes(32)), services)
+        self.store = BlobArtifactStore(self.blobs, RUN, lambda _: inputs.artifacts, lambda: inputs.caches)
+        return await self.run(task, 60)
+
+    async def provide(self, inputs: Inputs, status: str = "success") -> Done:
+        result = await self.start(inputs)
+        assert result.status == status, self.log.text
+        done = Done(RunId(f"run{len(self.results)}"), "it", 1, CLAIM, result.status, result.outputs, None, 0, 0, "")
+        store, times = self.store, {"started_ms": result.started_ms, "ended_ms": result.ended_ms}
+        done = replace(done, artifacts=store.added_artifacts, caches=store.added_caches, steps=result.steps, **times)
+        self.results.append((parse_op_untrusted(op_to_value(replace(done, reuse=result.reuse))), inputs.git.ref))
+        return self.results[-1][0]
+
+    async def explain(self, inputs: Inputs) -> str:
+        """Return why a job is not reused, or `reused`. The job does not run."""
+        started: list[object] = []
+
+        async def pretend(request: object) -> JobOutcome:
+            started.append(request)
+            return JobOutcome("success")
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.jobs, "run", pretend)
+            record = (await self.start(inputs)).reuse
+        assert (record.state == "reused") != bool(started)
+        return record.note or record.state
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Machine:
+    return Machine(tmp_path)
+
+
+def build(steps: str, head: str = "", job: str = "") -> Inputs:
+    return Inputs(make_single_job_workflow(steps, head, job))
+
+
+READS: Final = {
+    "sha": ("github.sha", "GitHub['SHA']", "github[format('s{0}', 'ha')]"),
+    "ref": ("github.ref", "job.workflow_ref", "join(github.*)"),
+    "actor": ("github.actor", "toJSON(github)"),
+    "number": ("github.event.number", "toJSON(github.event)"),
+    "labels": ("github.event.labels[0]", "join(github.event.labels.*)"),
+    "variable": ("vars.level", "toJSON(vars)", "vars[env.NAME]"),
+    "machine": ("runner.name",),
+}
+CHANGES: Final = {
+    "sha": lambda inputs: inputs.with_git(sha="b" * 40),
+    "ref": lambda inputs: inputs.with_git(ref=MAIN),
+    "actor": lambda inputs: inputs.with_git(actor="bob"),
+    "number": lambda inputs: replace(inputs, payload={**inputs.payload, "number": 2}),
+    "labels": lambda inputs: replace(inputs, payload={**inputs.payload, "labels": ["b"]}),
+    "variable": lambda inputs: replace(inputs, variables={"LEVEL": "2"}),
+    "machine": lambda inputs: replace(inputs, settings=replace(inputs.settings, name="other")),
+}
+STEPS: Final = (
+    '- run: \': "$X"\'\n  env: {X: "${{ %s }}"}',
+    "- run: 'true'\n  if: \"(%s) == 'x'\"",
+    "- run: 'true'\n  name: \"${{ %s }}\"",
+    '- uses: ./local\n  with: {given: "${{ %s }}"}',
+)
+LOCAL_ACTION: Final = """- run: |
+    mkdir local; tr '#' '$' > local/action.yml <<'END'
+    inputs: {given: {}, token: {default: "#{{ github.token }}"}, implied: {default: "%s"}}
+    runs: {using: composite, steps: []}
+    END
+- uses: ./local
+"""
+
+
+@pytest.mark.parametrize("seed", [0, 1, 5, *mark_nightly([2, 3, 4, *range(6, 70)])])
+async def test_generated_pairs_that_differ_in_one_input(machine: Machine, seed: int) -> None:
+    rng, read = Random(seed), list(READS)[seed % len(READS)]
+    expression = rng.choice(READS[read])
+    is_default = expression.lower().startswith("github") and seed % 2
+    is_global = not is_default and expression.startswith(("github", "vars.")) and rng.random() < 0.5
+    steps = LOCAL_ACTION % (f"#{{{{ {expression} }}}}" if is_default else "")
+    steps += "" if is_default or is_global else rng.choice(STEPS) % expression
+    env = f', GLOBAL: "${{{{ {expression} }}}}"' if is_global else ""
+    inputs = build(steps, f"env: {{NAME: LEVEL{env}}}", "outputs: {answer: '42'}")
+    await machine.provide(inputs)
+    assert await machine.explain(inputs) == "reused"
+    assert "differ" in await machine.explain(CHANGES[read](inputs))
+    if expression == READS[read][0]:  # it reads nothing else
+        for other in CHANGES.keys() - {read}:
+            assert await machine.explain(CHANGES[other](inputs)) == "reused", other
+
+
+async def test_the_inputs_that_every_job_has(machine: Machine) -> None:
+    first = "  first: {runs-on: any, steps: [{run: x}]}\n  it:"
+    text = make_single_job_workflow("- run: 'true'", "env: {A: a}", "needs: first").replace("  it:", first)
+    inputs = Inputs(text, needs={"first": NeedResult("success", {"x": "1"})})
+    await machine.provide(inputs)
+    for name, change in (
+        ("tree", {"tree": "2"}),
+        ("definition", {"workflow": text.replace("A: a", "A: b")}),
+        ("definition", {"workflow": text.replace("    runs-on: any", "    runs-on: trusted")}),
+        ("needs", {"needs": {"first": NeedResult("success", {"x": "2"})}}),
+        ("machine settings", {"settings": replace(SETTINGS, env={**SETTINGS.env, "PASSWORD": "x"})}),
+    ):
+        assert (await machine.explain(inputs.merged(**change))).endswith(f"unknown: {name}")
+    assert await machine.explain(inputs.merged()) == "reused"
+    assert "debug logging" in await machine.explain(inputs.merged(variables={"ACTIONS_STEP_DEBUG": "true"}))
+
+
+@pytest.mark.parametrize(
+    ("steps", "reason"),
+    [
+        ("- run: cat $GITHUB_EVENT_PATH", "it read the event file"),
+        ("- run: url=${GITHUB_API_URL%/api*}; exec 3<>/dev/tcp/127.0.0.1/${url##*:}; echo >&3; read <&3", "its token"),
+        ("- run: 'false'\n  continue-on-error: true", "tolerated the failure"),
+        ("- run: echo $GITHUB_REF", "unknown: github.ref"),
+        ("- run: false && docker run alpine || true", "containers"),
+        ("- uses: actions/download-artifact@v4\n  with: {run-id: '7'}", "artifacts of another run"),
+    ],
+)
+async def test_what_a_job_did_prevents_its_reuse(machine: Machine, steps: str, reason: str) -> None:
+    await machine.provide(inputs := build(steps))
+    assert reason in await machine.explain(inputs.merged())
+
+
+@pytest.mark.parametrize(
+    ("inputs", "step", "is_blocked", "paths"),
+    [
+        ({"submodules": "true", "token": "x"}, "__1", False, set()),
+        ({}, "checkout", False, {"github.sha", "github.ref"}),
+        *(({name: "0"}, "__1", True, set()) for name in ("fetch-depth", "Repository")),
+        ({"ref": "main"}, "__1", True, {"github.sha", "github.ref"}),
+    ],
+)
+def test_checkouts(inputs: dict[str, str], step: str, is_blocked: bool, paths: set[str]) -> None:
+    trace = JobTrace(is_enabled=True)
+    trace.record_action("actions/checkout", inputs, {"repository": "me/it", "sha": "a"}, step)
+    trace.record_connection()
+    assert (bool(trace.obstacle), trace.paths) == (is_blocked, paths)
+
+
+@pytest.mark.parametrize(
+    ("head", "job"),
+    [
+        ("env: {COTERIE_REUSE: false}", ""),
+        ("", "env: {COTERIE_REUSE: 'false'}"),
+        ("env: {KEY: '${{ secrets.KEY }}'}", ""),
+        ("", "environment: staging"),
+        ("permissions: {checks: write}", ""),
+    ],
+)
+async def test_privileged_jobs_and_those_that_opt_out_record_no_inputs(machine: Machine, head: str, job: str) -> None:
+    done = await machine.provide(build("- run: 'true'", head, job))
+    assert done.reuse.note.startswith(("it sets COTERIE_REUSE", "it has a secret"))
+    assert not done.reuse.inputs
+
+
+async def test_a_later_failure_outweighs_a_success(machine: Machine, tmp_path: Path) -> None:
+    await machine.provide(inputs := build(f"- run: mkdir {tmp_path}/once", job="continue-on-error: ${{ false }}"))
+    await machine.provide(replace(inputs, is_enabled=False), "failure")
+    assert "the same job failed" in await machine.explain(inputs.merged())
+
+
+async def test_without_the_option_a_job_runs_and_names_its_twin(machine: Machine) -> None:
+    first = await machine.provide(inputs := replace(build("- run: 'true'"), is_enabled=False))
+    second = await machine.provide(inputs.merged())
+    assert (second.reuse.state, second.reuse.source) == ("off", first.run)
+
+
+@pytest.mark.needs_tool("node")
+async def test_a_moved_tag_and_the_variables_that_javascript_reads(machine: Machine, tmp_path: Path) -> None:
+    action = WorkTree.create(tmp_path / "mirrors/acme/action")
+    action.commit({"action.yml": "runs: {using: node16, main: a.js}", "a.js": "process.env.GITHUB_ACTOR"})
+    settings = replace(SETTINGS, actions=ActionSources(mirrors=tmp_path / "mirrors"))
+    await machine.provide(inputs := replace(build("- uses: acme/action@main"), settings=settings))
+    assert await machine.explain(inputs.merged()) == "reused"
+    assert (await machine.explain(inputs.with_git(actor="bob"))).endswith("github.actor")
+    action.commit({"b.js": ""})
+    assert (await machine.explain(inputs.merged())).endswith("action acme/action@main")
+
+
+async def test_a_range_that_selects_another_version(machine: Machine, tmp_path: Path) -> None:
+    def install(version: str) -> None:
+        (program := tmp_path / f"tools/node/{version}/x64/bin/node").parent.mkdir(parents=True)
+        program.write_text(f"#!{sys.executable} -IS\nprint('v{version}')")
+        program.chmod(0o755)
+        program.parents[1].with_suffix(".complete").touch()
+
+    install("99.1.0")
+    settings = replace(SETTINGS, isolation=replace(SETTINGS.isolation, tool_caches=(tmp_path / "tools",)))
+    inputs = replace(build("- uses: actions/setup-node@v4\n  with: {node-version: 99}"), settings=settings)
+    await machine.provide(inputs)
+    assert await machine.explain(inputs.merged()) == "reused"
+    install("99.2.0")
+    assert 'tool ["node", "99"' in await machine.explain(inputs.merged())
+
+
+async def test_caches(machine: Machine) -> None:
+    inputs = build("- uses: actions/cache@v4\n  with: {path: deps, key: k}\n- run: echo 1 > deps")
+    [saved] = (await machine.provide(inputs)).caches
+    on_main = replace(saved, scope=saved.scope.replace(GIT.ref, MAIN))
+    assert "lacks a cache" in await machine.explain(inputs.merged(caches=(saved,)))
+    assert await machine.explain(inputs.merged(caches=(on_main,))) == "reused"
+    machine.results.clear()
+    await machine.provide(replace(inputs, caches=(saved,)))
+    other_content = replace(on_main, blob=machine.blobs.put(b"other"))
+    assert "cannot restore" in await machine.explain(inputs.merged(caches=(saved, other_content)))
+    assert await machine.explain(inputs.merged(caches=(on_main,))) == "reused"
+
+
+async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_job(machine: Machine) -> None:
+    def add(inputs: Inputs, *jobs: str) -> Inputs:
+        lines = (f"  job{number}: {{runs-on: any, steps: [{{run: x}}], {job}}}\n" for number, job in enumerate(jobs))
+        return inputs.merged(workflow=inputs.workflow + "\n" + "".join(lines))
+
+    await machine.provide(plain := build("- run: 'true'"))
+    assert await machine.explain(add(plain, "needs: it, environment: production")) == "reused"
+    await machine.provide(outputs := build("- run: 'true'", job="outputs: {a: b}"))
+    assert (await machine.start(outputs.merged())).outputs == {"a": "b"}
+    assert await machine.explain(add(outputs, "environment: production")) == "reused"
+    assert "job job1" in await machine.explain(add(outputs, "needs: it", "needs: job0, permissions: write-all"))
+    assert "job job1" in await machine.explain(add(outputs, "needs: it", "permissions: write-all"))
+    assert await machine.explain(replace(add(outputs, "needs: it, environment: production"), git=GIT)) == "reused"
+
+    uploads = build("- run: touch f\n- uses: actions/upload-artifact@v4\n  with: {path: f}")
+    done = await machine.provide(uploads)
+    result = await machine.start(uploads.merged())
+    assert (machine.store.added_artifacts, result.steps) == (done.artifacts, done.steps)
+    assert "job job0" in await machine.explain(add(uploads, "environment: production"))
+    assert "workflow a.yml" in await machine.explain(uploads.merged().with_git(artifact_reader="a.yml"))
+    assert "default branch" in await machine.explain(uploads.with_git(ref="refs/heads/release"))
+    assert "already has" in await machine.explain(uploads.merged(artifacts=done.artifacts))
+
+    await machine.provide(downloads := replace(build("- uses: actions/download-artifact@v4"), artifacts=done.artifacts))
+    assert await machine.explain(downloads.merged()) == "reused"
+    other = replace(done.artifacts[0], blob=machine.blobs.put(b"other"))
+    assert (await machine.explain(downloads.merged(artifacts=(other,)))).endswith("unknown: artifacts")
+    machine.results[:] = [(done, GIT.ref)]
+    machine.blobs.remove(done.artifacts[0].blob)
+    assert "are gone" in await machine.explain(uploads.merged())
+
+
+def test_privileges_through_calls_and_other_workflows() -> None:
+    job = "runs-on: any, steps: [{run: x}]"
+    calls = "a: {uses: ./.github/workflows/a.yml}, b: {uses: ./.github/workflows/b.yml}"
+    files = {
+        "top": f"on: push\njobs: {{{calls}, missing: {{uses: x/y/.github/workflows/c.yml@v1}}}}",
+        "./.github/workflows/a.yml": f"on: workflow_call\njobs: {{j: {{{job}}}}}",
+        "./.github/workflows/b.yml": f"on: workflow_call\njobs: {{j: {{environment: e, {job}}}}}",
+        "follower": f"on: {{workflow_run: {{workflows: [ci]}}}}\njobs: {{j: {{{job}}}}}",
+    }
+    assert list_privileged_jobs("top", files, "github", writes=False) == ["b", "missing"]
+    assert [find_artifact_reader(files, "github", writes) for writes in (False, True)] == ["", "follower"]
+
+
+def test_a_record_that_is_malformed_or_too_large_is_dropped() -> None:
+    done = Done(RUN, "it", 1, CLAIM, "success", {}, None, 0, 0, "")
+    assert parse_op_untrusted({**op_to_value(done), "reuse": {"state": 7}}) == done
+    large = ReuseRecord("ran", inputs={f"{number:500}": "x" for number in range(100)})
+    assert fit_to_limits(replace(done, reuse=large)) == done
