@@ -47,9 +47,9 @@ def test_the_merge_of_a_tested_tree_starts_no_job(tmp_path: Path, monkeypatch: p
     with socket.create_server(("127.0.0.1", 0)) as listener:
         webhook = f"127.0.0.1:{listener.getsockname()[1]}"
     settings = {**SETTINGS, "repository_interval_s": 600, "github": {"webhook": webhook}}
-    daemon = DaemonProcess(tmp_path / "one", settings=settings)
+    daemon = DaemonProcess(tmp_path / "one", settings=settings, env={SECRET_VARIABLE: "secret"})
     with serve_gitea() as gitea, kill_on_exit(daemon):
-        for name, value in {**gitea.get_environment(), SECRET_VARIABLE: "secret"}.items():
+        for name, value in gitea.get_environment().items():
             monkeypatch.setenv(name, value)
         init_coterie(daemon.data_dir, "team")
         daemon.start()

@@ -626,6 +626,7 @@ class RepositoryDocument(TypedDict):
     unserved_events: NotRequired[list[str]]
     pull_requests: NotRequired[list[int]]
     default_permissions: NotRequired[str]
+    reuses_results: NotRequired[bool]
     is_public: NotRequired[bool]
     warnings: NotRequired[list[str]]
     runs_all_workflows: NotRequired[bool]
@@ -697,6 +698,9 @@ class JobDocument(TypedDict):
     is_tolerated: NotRequired[bool]
     name: NotRequired[str]
     decided_by: NotRequired[PersonDocument | None]
+    reuse: NotRequired[str]
+    reused_from: NotRequired[str | None]
+    reuse_note: NotRequired[str]
     has_failed: NotRequired[bool]
 
 
