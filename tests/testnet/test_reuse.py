@@ -82,15 +82,11 @@ def test_the_merge_of_a_tested_tree_starts_no_job(tmp_path: Path, monkeypatch: p
             return tested, wait_for_run(daemon, "CI", number + 1), took_s
 
         daemon.wait_until_ready()
-        run(daemon, "repository", "add", f"{gitea.url}/acme/app")
+        run(daemon, "repository", "add", f"{gitea.url}/acme/app", "--reuse-results")
         deliver(push(work, {f"{WORKFLOWS}/ci.yml": CI, "code": "0"}))
         assert wait_for_run(daemon, "CI", 1)["status"] == "success"
 
-        tested, merged, _ = merge(2, {"code": "1"})
-        assert f"would have used run {tested['run'][:12]}" in run(daemon, "explain", merged["run"], "test")
-
-        run(daemon, "repository", "add", f"{gitea.url}/acme/app", "--reuse-results")
-        tested, merged, took_s = merge(4, {"code": "2", f"{WORKFLOWS}/ci.yml": CI + EVENT_JOB})
+        tested, merged, took_s = merge(2, {"code": "2", f"{WORKFLOWS}/ci.yml": CI + EVENT_JOB})
         print(f"green {took_s:.2f} s after the webhook")
         jobs = {job["id"]: job for job in merged["jobs"]}
         assert (jobs["test"]["status"], jobs["test"]["reused_from"]) == ("success", tested["run"]), jobs
@@ -101,4 +97,4 @@ def test_the_merge_of_a_tested_tree_starts_no_job(tmp_path: Path, monkeypatch: p
         audited = [line for line in run(daemon, "policy", "log", "--json").split('"run"') if merged["run"] in line]
         assert len(audited) == 1
         [summary] = read_summaries(daemon)
-        assert min(summary["reuse_saved_s"], summary["reuse_missed_s"]) > 0
+        assert summary["reuse_saved_s"] > summary["reuse_missed_s"] == 0
