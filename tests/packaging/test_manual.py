@@ -128,5 +128,5 @@ def test_commands_and_options_that_the_manual_names_exist():
     assert len(commands) > 100
     for line in commands:
         command, arguments = command_of(line.split())
-        known = {option for parameter in command.params for option in parameter.opts} | {"-", "--help", "--version"}
-        assert {word for word in arguments if word.startswith("-")} <= {*known, "--"}, line
+        known = {option for parameter in command.params for option in (*parameter.opts, *parameter.secondary_opts)}
+        assert {word for word in arguments if word.startswith("-")} <= {*known, "-", "--", "--help", "--version"}, line

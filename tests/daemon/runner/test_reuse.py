@@ -15,10 +15,15 @@ from coterie.cluster.runs.reuse import TaskLookup
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie.ports.relay import TOKEN_PREFIX, JobToken
 from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.containers.engine import EngineFailed
+from coterie.runner.containers.image_stores import StoredImage, open_job_stores
+from coterie.runner.containers.images import predict_image_id
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.jobs.job_trace import JobTrace
+from coterie.runner.reuse.job_inputs import find_readers
 from coterie.runner.runner import LocalRunner
+from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
@@ -31,6 +36,7 @@ from coterie_protocols.identity import SigningKey
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.reuse import Candidate
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.deferred_jobs import plan_call
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
@@ -356,6 +362,40 @@ def test_privileges_through_calls_and_other_workflows() -> None:
     }
     assert list_privileged_jobs("top", files, "github", writes=False) == ["b", "missing"]
     assert [find_artifact_reader(files, "github", writes) for writes in (False, True)] == ["", "follower"]
+
+
+@pytest.mark.parametrize(
+    ("call", "deploy", "readers"),
+    [
+        ("", "needs: call, environment: e", ("deploy", "deploy")),
+        ("", "environment: e", ("", "deploy")),
+        ("permissions: write-all", "", ("", "call / it")),
+    ],
+)
+def test_what_a_called_job_can_reach(call: str, deploy: str, readers: tuple[str, str]) -> None:
+    name, job = "./.github/workflows/a.yml", "runs-on: any, steps: [{run: x}]"
+    files = {
+        "top": f"on: push\njobs: {{call: {{uses: {name}, {call}}}, deploy: {{{job}, {deploy}}}}}",
+        name: f"on: workflow_call\njobs: {{it: {{{job}}}}}",
+    }
+    plan = plan_workflow("top", files["top"], event="push", files=files)
+    top = WorkflowInstance(Submission(plan, "push", {}, {}, GIT | RunMetadata(ref=MAIN), files), RunValues())
+    called = WorkflowInstance(plan_call(top.submission, plan.jobs[0], {}), RunValues(), (top, plan.jobs[0]), "call / ")
+    found = find_readers(called, called.submission.plan.jobs[0], {})
+    assert tuple(reader.removeprefix("the privileged job ") for reader in found) == readers
+
+
+async def test_a_tag_matches_only_an_image_that_the_job_would_not_pull(tmp_path: Path) -> None:
+    async def find_nothing(*_: str) -> str:
+        raise EngineFailed("no such image")
+
+    engine: Any = SimpleNamespace(is_podman=True, query=find_nothing)
+    async with open_job_stores(tmp_path, ["branch"], None) as stores:
+        stores.shared.record("redis:7", StoredImage("fresh", get_wall_ms()))
+        stores.shared.record("redis:6", StoredImage("stale", 0))
+        stores.private.record("acme/db:1", StoredImage("of-the-branch", get_wall_ms()))
+    names = "redis:7", "redis:6", "acme/db:1"
+    assert [await predict_image_id(engine, tmp_path, ["main"], name) for name in names] == ["fresh", "", ""]
 
 
 def test_a_record_that_is_malformed_or_too_large_is_dropped() -> None:
