@@ -25,7 +25,7 @@ from coterie_protocols.sync.messages import REUSE_VERSION
 
 RUNS_COMPARED_MAX: Final = 16
 """The number of the newest runs of a workflow and tree whose results are considered."""
-PROBE_S_MAX: Final = 10.0
+PROBE_S_MAX: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
