@@ -81,6 +81,7 @@ async def _restore_best_match(call: ActionCall, keys: Sequence[str], version: st
             if not await _unpack(call, cache, compression):
                 continue
         except (ActionFailed, UserError) as error:
+            call.trace.record_restore(cache)  # some of its files may remain
             call.warn(f"Failed to restore: {error}")
             return None
         call.write(f"Cache restored from key: {cache.key} ({cache.size_bytes} B)")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from coterie.ports.relay import NO_IDENTITY, TOKEN_PREFIX
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
@@ -420,8 +419,8 @@ class JobRunner:
                         task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, "")
                     )
                 )
-            if online and not (token and token.value.startswith(TOKEN_PREFIX)):
-                config.trace.block("the use of its token cannot be observed")
+            if online and token is None:
+                config.trace.block("it had no gateway that could observe its requests to the repository")
             if token is not None:
                 from coterie.runner.service.gateway import open_gateway
 
@@ -439,6 +438,8 @@ class JobRunner:
                 open_port = partial(_open_port, processes)
                 await stack.enter_async_context(serve_identity(gateway, token.identity, open_port, write))
             elif names_identity(permissions):
+                from coterie.ports.relay import NO_IDENTITY
+
                 reason = token.identity if token else "it needs network access, and an event of an added repository"
                 write(f"##[warning]{NO_IDENTITY}: {reason}")
             yield gateway

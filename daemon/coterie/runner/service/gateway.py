@@ -153,6 +153,8 @@ async def open_gateway(
     if token.has_forge and not token.is_supplied and is_loopback_host(remote.hostname):
         env[LFS_URL_VARIABLE] = f"{url}{remote.path.rstrip('/').removesuffix('.git')}.git/info/lfs"
     config.masker.add(token.value)
+    if not token.value.startswith(TOKEN_PREFIX):  # the forge accepts it directly
+        config.trace.block("the use of its token cannot be observed")
     secrets = {**dict.fromkeys(list_token_names(host_type), token.value), **config.secrets, TOKEN_NAME: token.value}
     job_config = replace(config, base_env=env, secrets=secrets, host_urls=urls)
     needs_gh = may_call_api and token.value.startswith(TOKEN_PREFIX)
