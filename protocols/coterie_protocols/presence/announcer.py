@@ -8,6 +8,7 @@ from typing import Final
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.presence.heartbeats import extract_status
 from coterie_protocols.presence.router import Router
 from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.message_encoding import encode_message
@@ -19,6 +20,7 @@ from coterie_protocols.sync.messages import (
     INLINE_BYTES_MAX,
     VERSION,
     Announcement,
+    Heartbeat,
     MemberUsage,
 )
 from coterie_protocols.sync.sync import RandomSource
@@ -78,6 +80,11 @@ class Announcer:
         self._announced_at = float("-inf")
         self._claims_offset = 0
         self._announced_workers = NO_WORKERS
+        self._status: Announcement | None = None
+        self._status_since = 0
+        """The number of the first announcement with the current status."""
+        self._published_number = 0
+        self._is_repetition = False
         self.get_reached_quotas: Callable[[], tuple[MemberUsage, ...]] = tuple
         self.get_worker_tags: Callable[[], WorkerTags] = lambda: NO_WORKERS
         self.get_connected_hash: Callable[[], bytes] = bytes
@@ -159,10 +166,13 @@ class Announcer:
 
     def publish(self, clock: Clock, claims: Sequence[Cid], now: float, wall_ms: int = 0) -> Announcement:
         """Return the announcement that is due, and clear the queued events."""
+        is_periodic = not self._is_requested and self._greeting_at == float("inf")
         self._is_requested, self._greeting_at, self._announced_at = False, float("inf"), now
         self._interval_factor, self._jitter = self.get_interval_factor(), self._rng.uniform(*JITTER_RANGE)
         events, self._inline_events = tuple(self._inline_events), []
         announcement = self.compose(clock, self._rotate_claims(claims), events, wall_ms=wall_ms)
+        self._is_repetition = is_periodic and self._status_since <= self._published_number
+        self._published_number = announcement.number
         self._announced_workers = announcement.workers, announcement.busy_workers
         if (size := len(encode_message(announcement))) > GOSSIP_BYTES_MAX:
             # Long labels left no space for the events. Receivers see from the heads that events are missing.
@@ -171,6 +181,16 @@ class Announcer:
         announcement = replace(announcement, envelopes=self._router.take_envelopes(GOSSIP_BYTES_MAX - size))
         with_plan, self._inline_plan = replace(announcement, plan=self._inline_plan), b""
         return with_plan if with_plan.plan and len(encode_message(with_plan)) <= GOSSIP_BYTES_MAX else announcement
+
+    def abbreviate(self, published: Announcement) -> Heartbeat | None:
+        """Return a heartbeat that can replace the announcement that `publish` has just returned, if that has no news.
+
+        Lease renewals are never replaced, because gossip also carries them around a connection that has just failed.
+        """
+        if not self._is_repetition or published.claims or published.envelopes or published.plan:
+            return None
+        load_percent = published.machine.load_percent if published.machine else 0
+        return Heartbeat(published.boot_ms, published.number, self._status_since, published.time_ms, load_percent)
 
     def _rotate_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
         """Return the claims to list in the next announcement: all of them, or the next batch in rotation."""
@@ -187,7 +207,7 @@ class Announcer:
         self._number += 1
         free, busy = self.get_worker_tags()
         machine = self.get_machine()
-        return Announcement(
+        announcement = Announcement(
             boot_ms=self._boot_ms,
             number=self._number,
             name=self._name,
@@ -210,3 +230,6 @@ class Announcer:
             machine=machine,
             time_ms=wall_ms,
         )
+        if (status := extract_status(announcement)) != self._status:
+            self._status, self._status_since = status, self._number
+        return announcement

@@ -271,6 +271,10 @@ class Presence:
         self._next_timeout_at = min([*deadlines, now + self._alive_for_s])
         return suspects
 
+    def get_deadline(self, now: float) -> float:
+        """Return the time at which `refresh` may next find an expired heartbeat timeout or suspicion."""
+        return min(self._next_timeout_at, self.suspicions.get_deadline(now))
+
     def _get_heartbeat_deadline(self, peer: PeerId) -> float:
         """Return the time at which a peer's heartbeat times out.
 

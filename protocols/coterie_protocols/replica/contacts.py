@@ -6,6 +6,7 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.effects import Broadcast, Effect, RememberAddresses, Send, ViewChanged
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import Announcer
+from coterie_protocols.presence.heartbeats import can_send_heartbeats, expand_heartbeat
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
@@ -17,7 +18,7 @@ from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import Instant
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import Announcement, Message, PeerRecords
+from coterie_protocols.sync.messages import Announcement, AnnouncementRequest, Heartbeat, Message, PeerRecords, Probe
 from coterie_protocols.sync.peer_exchange import PeerExchange, PeerRecord
 from coterie_protocols.sync.sync import StartupRecovery
 
@@ -66,7 +67,7 @@ class Contacts:
         Events are requested only during recovery after a start. Afterward, each side detects missing events from the
         heads in the other's announcements.
         """
-        announcement = self.announcer.compose(self.clock, tuple(self.scheduler.held), wall_ms=reaction.now.wall_ms)
+        announcement = self._compose(reaction)
         records = self.peer_exchange.build_greeting(peer, self.state.members)
         key = self.group_keys.current
         messages: tuple[Message, ...] = (*self.credentials.present(), announcement, records, *((key,) if key else ()))
@@ -76,6 +77,21 @@ class Contacts:
             self.recovery.record_member_contact(reaction.now.monotonic)
             if not self.recovery.is_synced:
                 self.event_exchange.request_events(peer, reaction)
+
+    def _compose(self, reaction: Reaction) -> Announcement:
+        return self.announcer.compose(self.clock, tuple(self.scheduler.held), wall_ms=reaction.now.wall_ms)
+
+    def on_announcement_request(self, peer: PeerId, reaction: Reaction) -> None:
+        """Send a full announcement to a member that could not expand a heartbeat."""
+        reaction.effects.append(Send(peer, encode_message(self._compose(reaction))))
+
+    def on_heartbeat(self, peer: PeerId, heartbeat: Heartbeat, reaction: Reaction) -> Announcement | None:
+        """Return the announcement that a heartbeat stands for. If that is unknown, request it and return None."""
+        announcement = expand_heartbeat(heartbeat, self.presence.get_status(peer).announcement)
+        if announcement is None:
+            self.presence.record_heartbeat(peer, reaction.now.monotonic)
+            reaction.effects.append(Send(peer, encode_message(AnnouncementRequest())))
+        return announcement
 
     def on_disconnected(self, peer: PeerId, reaction: Reaction) -> None:
         """Record that the last connection to a peer has closed. If it is a member, probe it through other members."""
@@ -89,6 +105,12 @@ class Contacts:
 
     def _probe(self, suspect: PeerId, reaction: Reaction) -> None:
         reaction.effects += self.prober.probe(suspect, self.presence.list_connected(self.state.members), reaction.now)
+
+    def on_probe(self, peer: PeerId, probe: Probe, reaction: Reaction) -> None:
+        """Answer or relay a probe. A suspect also announces itself, for the members whose probes cannot reach it."""
+        reaction.effects += self.prober.on_probe(peer, probe)
+        if probe.about == self.me and probe.by != peer:
+            self.announcer.request_announcement()
 
     def on_announcement(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
         """Handle a member's announcement. The events that it carries must already have been ingested."""
@@ -122,16 +144,21 @@ class Contacts:
             members = self.presence.list_connected(self.state.members)
             reaction.effects += self.duplicate_detector.probe(members, reaction.now)
         if self.get_announcement_deadline() <= now:
-            claims = tuple(self.scheduler.held)
-            announcement = encode_message(self.announcer.publish(self.clock, claims, now, reaction.now.wall_ms))
+            announcement = self.announcer.publish(self.clock, tuple(self.scheduler.held), now, reaction.now.wall_ms)
             self.group_keys.rotate_when_due(reaction)
             self.group_keys.publish_aliases(reaction)
-            if self.group_keys.is_in_transition(now):
-                reaction.effects += [
-                    Send(peer, announcement) for peer in self.presence.list_connected(self.state.members)
-                ]
-            reaction.effects.append(Broadcast(announcement))
+            reaction.effects += self._distribute(announcement, now)
             self.event_exchange.on_announcement_sent(reaction)
+
+    def _distribute(self, announcement: Announcement, now: float) -> list[Effect]:
+        heartbeat = self.announcer.abbreviate(announcement)
+        if heartbeat and can_send_heartbeats(self.presence, self.state.members, announcement.connected_hash):
+            return self._send_to_connected(encode_message(heartbeat))
+        data = encode_message(announcement)
+        return [*(self._send_to_connected(data) if self.group_keys.is_in_transition(now) else ()), Broadcast(data)]
+
+    def _send_to_connected(self, data: bytes) -> list[Effect]:
+        return [Send(peer, data) for peer in self.presence.list_connected(self.state.members)]
 
     def get_announcement_deadline(self) -> float:
         """Return the monotonic time of the next heartbeat."""
@@ -141,10 +168,7 @@ class Contacts:
         """Send the final announcement, so that other peers stop waiting for this one."""
         self.announcer.leaving = True
         announcement = encode_message(self.announcer.publish(self.clock, (), now.monotonic, now.wall_ms))
-        return [
-            Broadcast(announcement),
-            *(Send(peer, announcement) for peer in self.presence.list_connected(self.state.members)),
-        ]
+        return [Broadcast(announcement), *self._send_to_connected(announcement)]
 
 
 def _get_offered_capacity(announcement: Announcement) -> tuple[object, ...]:

@@ -18,6 +18,8 @@ from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import MACHINE_CHARS_MAX, Probe, ProbeAck
 
 PROBE_INTERVAL_S: Final = 10.0
+PROBE_INTERVAL_S_MAX: Final = 120.0
+"""The interval doubles up to this while nothing happens. A duplicate has to connect, and then it probes at once."""
 RECHECK_INTERVAL_S: Final = 3.0
 """The probe interval while a duplicate exists, so that this machine resumes work soon after the duplicate is gone."""
 PROBE_INTERVAL_S_MIN: Final = 1.0
@@ -47,6 +49,7 @@ class DuplicateIdentityDetector:
         self._unanswered: set[int] = set()
         self._probe_at = self._probed_at = float("-inf")
         self._detected_at = float("-inf")
+        self._interval_s = PROBE_INTERVAL_S
 
     def is_probe_due(self, now: float) -> bool:
         return now >= self._probe_at
@@ -57,7 +60,8 @@ class DuplicateIdentityDetector:
         if not members:
             return []
         self._probed_at = now
-        self._probe_at = now + (RECHECK_INTERVAL_S if self.machine else PROBE_INTERVAL_S)
+        self._probe_at = now + (RECHECK_INTERVAL_S if self.machine else self._interval_s)
+        self._interval_s = PROBE_INTERVAL_S if self.machine else min(2 * self._interval_s, PROBE_INTERVAL_S_MAX)
         digest = hashlib.sha256(DOMAIN + self._secret + str(instant.wall_ms).encode()).digest()
         number = int.from_bytes(digest[:NUMBER_BYTES])
         self._sent.append(number)
@@ -66,7 +70,7 @@ class DuplicateIdentityDetector:
 
     def probe_soon(self) -> None:
         """Schedule an immediate probe, because a duplicate may already be connected to a newly connected member."""
-        self._probe_at = float("-inf")
+        self._probe_at, self._interval_s = float("-inf"), PROBE_INTERVAL_S
 
     def has_duplicate(self, now: float) -> bool:
         """Return whether a duplicate was detected recently."""
@@ -84,6 +88,7 @@ class DuplicateIdentityDetector:
         if probe.number in self._sent:
             return []
         self._probe_at = min(self._probe_at, self._probed_at + PROBE_INTERVAL_S_MIN)
+        self._interval_s = PROBE_INTERVAL_S
         signature = self._prober.sign(probe.by, probe.number)
         description = self._describe()[:MACHINE_CHARS_MAX]
         return [Send(sender, encode_message(ProbeAck(probe.about, probe.by, probe.number, signature, description)))]

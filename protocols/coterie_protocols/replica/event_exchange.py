@@ -69,6 +69,9 @@ NO_EFFECTIVE_CHECKPOINT: Final = (
 OWN_EVENTS_MAX: Final = 100
 """The number of events that a joining peer may write before its first sync response and still be considered new."""
 
+SKIPPED_ROUNDS_MAX: Final = 9
+"""The number of consecutive anti-entropy rounds that are skipped while the connected members announce our events."""
+
 
 class EventExchange:
     """Synchronizes the clock with other peers.
@@ -103,6 +106,7 @@ class EventExchange:
         self._is_new: bool | None = None
         """Whether this peer had no history at its first request and has not received a complete response since."""
         self._snapshot_source: PeerId | None = None
+        self._skipped_rounds = 0
 
     def request_events(self, peer: PeerId, reaction: Reaction, *, concurrent: bool = False) -> bool:
         """Request missing events from a peer, unless a request is already open.
@@ -166,8 +170,20 @@ class EventExchange:
         now = reaction.now.monotonic
         # Both calls change state, and after a suspend both are due.
         timed_out, is_round_due = self._sync.expire_requests(now), self._sync.start_round_if_due(now)
-        if timed_out or is_round_due:
+        if is_round_due and not timed_out and self._skipped_rounds < SKIPPED_ROUNDS_MAX and self._is_in_sync():
+            self._skipped_rounds += 1
+        elif timed_out or is_round_due:
+            self._skipped_rounds = 0
             self.request_from_any_member(reaction, concurrent=True)
+
+    def _is_in_sync(self) -> bool:
+        """Return whether a request would achieve nothing, according to the connected members' last announcements."""
+        if not self._recovery.is_synced or self._scheduler.held or self._clock.get_missing_parents():
+            return False
+        statuses = map(self._presence.get_status, self._presence.list_connected(self._state.members))
+        return {status.announcement and status.announcement.fingerprint for status in statuses} == {
+            self._clock.fingerprint
+        }
 
     def request_missing_heads(self, heads: tuple[Cid, ...], peer: PeerId, reaction: Reaction) -> None:
         """Request events if `peer` announced heads that we do not have."""

@@ -39,6 +39,7 @@ from coterie_protocols.sync.message_encoding import (
 )
 from coterie_protocols.sync.messages import (
     Announcement,
+    AnnouncementRequest,
     ClaimAck,
     ClaimQuery,
     ClockChunk,
@@ -47,6 +48,7 @@ from coterie_protocols.sync.messages import (
     Events,
     EventsPruned,
     GroupKey,
+    Heartbeat,
     JoinRejected,
     Message,
     OfferAck,
@@ -130,6 +132,11 @@ class MessageDispatcher:
                 for envelope in message.envelopes:
                     if envelope.recipient == self.me:
                         self._on_routed_message(peer, envelope.message, reaction, by_gossip=True)
+            case Heartbeat():
+                if announcement := self.contacts.on_heartbeat(peer, message, reaction):
+                    self._on_member_message(peer, announcement, reaction)
+            case AnnouncementRequest():
+                self.contacts.on_announcement_request(peer, reaction)
             case SyncRequest():
                 self.event_exchange.respond(peer, message, reaction)
                 self.group_keys.send_key(peer, reaction)
@@ -143,7 +150,7 @@ class MessageDispatcher:
             case ProbeAck() if message.about == message.by == self.me:
                 self.duplicate_detector.on_acknowledgement(message, reaction.now.monotonic)
             case Probe():
-                reaction.effects += self.prober.on_probe(peer, message)
+                self.contacts.on_probe(peer, message, reaction)
             case ProbeAck():
                 reaction.effects += self.prober.on_acknowledgement(peer, message, reaction.now)
             case ClaimQuery() | ClaimAck() | OfferQuery() | OfferAck():

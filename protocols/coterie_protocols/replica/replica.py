@@ -516,7 +516,7 @@ class Replica:
             self._head_merger.deadline(),
             self._revoked_joins.deadline(),
             self._name_publisher.deadline(),
-            self.presence.suspicions.get_deadline(now.monotonic),
+            self.presence.get_deadline(now.monotonic),
             self.duplicate_detector.deadline(is_connected=self.presence.has_connected(self.state.members)),
         ]
         if self._recovery.is_in_progress(now.monotonic):

@@ -23,7 +23,7 @@ from coterie_protocols.errors import BadMessage, UnknownKind
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import SIGNATURE_BYTES, PeerId, decode_peer_id_untrusted
 from coterie_protocols.policy import ALLOW_ALL, parse_policy_untrusted, policy_to_value
-from coterie_protocols.resources import machine_to_value, parse_machine_untrusted
+from coterie_protocols.resources import AMOUNT_MAX, machine_to_value, parse_machine_untrusted
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
     ANNOUNCED_CLAIMS_MAX,
@@ -42,6 +42,7 @@ from coterie_protocols.sync.messages import (
     RECORD_BYTES_MAX,
     RECORDS_PER_FRAME_MAX,
     Announcement,
+    AnnouncementRequest,
     ClaimAck,
     ClaimQuery,
     ClockChunk,
@@ -51,6 +52,7 @@ from coterie_protocols.sync.messages import (
     Events,
     EventsPruned,
     GroupKey,
+    Heartbeat,
     JoinRejected,
     MemberUsage,
     Message,
@@ -80,6 +82,11 @@ def encode_message(message: Message) -> bytes:
     match message:
         case Announcement():
             return encode(_announcement_to_value(message))
+        case Heartbeat():
+            position: dict[str, Value] = {"boot": message.boot_ms, "n": message.number, "since": message.since}
+            return encode({"kind": "beat", **position, "time": message.time_ms, "load": message.load_percent})
+        case AnnouncementRequest():
+            return encode({"kind": "reannounce"})
         case SyncRequest():
             snapshot_flag: dict[str, Value] = {"excerpt": True} if message.accepts_snapshot else {}
             return encode(
@@ -253,6 +260,16 @@ def decode_frame_untrusted(data: bytes) -> Message:
             return Events(fields.items("events", EVENTS_PER_FRAME_MAX, _parse_event_bytes))
         case "announce":
             return _parse_announcement(fields)
+        case "beat":
+            return Heartbeat(
+                boot_ms=fields.integer("boot", 0, MS_MAX),
+                number=fields.integer("n", 0, SEQ_MAX),
+                since=fields.integer("since", 0, SEQ_MAX),
+                time_ms=fields.integer("time", 0, MS_MAX),
+                load_percent=fields.integer("load", 0, AMOUNT_MAX),
+            )
+        case "reannounce":
+            return AnnouncementRequest()
         case "want":
             return SyncRequest(
                 *frontier_from_bytes_untrusted(fields.raw("have")), fields.has("excerpt") and fields.flag("excerpt")

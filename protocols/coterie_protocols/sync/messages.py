@@ -56,6 +56,8 @@ PEOPLE_VERSION: Final = 6
 """The first version that accepts a member's word about a person."""
 REUSE_VERSION: Final = 6
 """The first version that tells a reused result from that of a job that ran."""
+HEARTBEATS_VERSION: Final = 6
+"""The first announcement version whose senders accept a `Heartbeat` in place of an announcement."""
 VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
@@ -162,6 +164,22 @@ class Announcement:
     """The compressed plan of a run that the sender has just submitted, if it is small."""
     time_ms: int = 0
     """The sender's system time in Unix milliseconds, or 0 if its release does not report it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """A frame in place of announcement `number`. The sender's status is unchanged from announcement `since` on."""
+
+    boot_ms: int
+    number: int
+    since: int
+    time_ms: int
+    load_percent: int
+
+
+@dataclass(frozen=True, slots=True)
+class AnnouncementRequest:
+    """A request for a full announcement, from a member that has missed the one to which a heartbeat refers."""
 
 
 MACHINE_CHARS_MAX: Final = 256
@@ -289,6 +307,8 @@ class GroupKey:
 
 Message = (
     Announcement
+    | Heartbeat
+    | AnnouncementRequest
     | SyncRequest
     | Events
     | SyncDone

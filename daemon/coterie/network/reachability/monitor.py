@@ -24,6 +24,7 @@ from coterie.network.reachability.observed import AddressObservers, Endpoint, Ob
 from coterie.network.reachability.source_port import AddressProber, PortReuseDialer
 from coterie.network.report import NatReport, NatType, Reachable
 from coterie.network.transport.connection import iter_layers
+from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.identity import PeerId
 
 log = structlog.get_logger(__name__)
@@ -33,9 +34,9 @@ SETTLE_S: Final = 1.0
 """The minimum age of a connection before probing, so that the peer's observed address is known."""
 PROBE_INTERVAL_S: Final = 900.0
 UNREACHABLE_PROBE_INTERVAL_S: Final = 60.0
-"""The probe interval while unreachable. It is short because the user may be setting up port forwarding."""
+"""The first probe interval while unreachable. It is short because the user may be setting up port forwarding."""
 RETRY_S: Final = 15.0
-"""The delay before retrying a peer that gave no result. The peer may have been busy, or may not know us yet."""
+"""The first delay before retrying a peer that gave no result. The peer may have been busy, or may not know us yet."""
 OBSERVED_MAX: Final = 3
 CONCURRENT_PROBES_MAX: Final = 3
 
@@ -46,6 +47,8 @@ class _Probe:
 
     at: float
     addresses: tuple[str, ...]
+    repetitions: int = 0
+    """The number of earlier requests to the same peer for these addresses. Each doubles the interval."""
     has_result: bool = False
 
 
@@ -153,17 +156,20 @@ class ReachabilityMonitor:
             )
             if is_trusted and is_due and now - link.since >= SETTLE_S and self.is_external(link):
                 due.append(link)
-        self._probes = {peer: entry for peer, entry in self._probes.items() if now < entry.at + PROBE_INTERVAL_S}
+        self._probes = {peer: entry for peer, entry in self._probes.items() if now < entry.at + 2 * PROBE_INTERVAL_S}
         return sorted(due, key=lambda link: not node.is_member(link.peer))
 
     def _get_probe_interval_s(self, probe: "_Probe") -> float:
-        if not probe.has_result:
-            return RETRY_S
-        return UNREACHABLE_PROBE_INTERVAL_S if self.reachable == "no" else PROBE_INTERVAL_S
+        if probe.has_result and self.reachable != "no":
+            return PROBE_INTERVAL_S
+        first_s = UNREACHABLE_PROBE_INTERVAL_S if probe.has_result else RETRY_S
+        return compute_backoff(probe.repetitions, first_s, PROBE_INTERVAL_S)
 
     async def _probe(self, link: Link) -> None:
         addresses = self._get_probe_addresses()
-        probe = self._probes[link.peer] = _Probe(trio.current_time(), addresses)
+        previous = self._probes.get(link.peer)
+        repetitions = previous.repetitions + 1 if previous and previous.addresses == addresses else 0
+        probe = self._probes[link.peer] = _Probe(trio.current_time(), addresses, repetitions)
         reached = await self._autonat.request_dial_back(link, addresses)
         is_member = self._node.is_member(link.peer)
         probe.has_result = reached is not None

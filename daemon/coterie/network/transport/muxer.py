@@ -33,6 +33,8 @@ READ_AHEAD_BYTES: Final = 256 * 1024
 WRITE_STALL_S: Final = 10.0
 """How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
+RTT_INTERVAL_S: Final = 120.0
+"""The interval between the pings that measure the round-trip time. They play no part in detecting failures."""
 _ABORTED: Final = "the connection was aborted"
 _LIBRARY_WRITE: Final = yamux.YamuxStream.write
 
@@ -44,7 +46,7 @@ def patch_flow_control() -> None:
     window update for every read, and it reads length prefixes byte by byte. Each update costs a frame and a system
     call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
     """
-    patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES)
+    patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES, RTT_MEASURE_INTERVAL=RTT_INTERVAL_S)
     patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update, write=_write_data)
 
 
