@@ -22,7 +22,6 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main
 from bench.testnets import make_client, testnet
-from coterie.admin.testnet.state import PeerState
 from interop.kubo import kubo_node
 
 MIB: Final = 1024 * 1024
@@ -36,9 +35,9 @@ def write_random_file(path: Path, size_mib: int) -> None:
             file.write(os.urandom(MIB))
 
 
-def read_peak_memory(peer: PeerState) -> int:
+def read_peak_memory(pid: int) -> int:
     """Return a daemon's peak resident memory in bytes."""
-    status = Path(f"/proc/{peer.pid}/status").read_text()
+    status = Path(f"/proc/{pid}/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
 
@@ -72,12 +71,12 @@ def measure(effort: Effort) -> Iterator[Figure]:
         write_random_file(file, size_mib)
         with testnet(2, slots=0) as state:
             server, client = state.peers
-            peaks = [read_peak_memory(peer) for peer in state.peers]
+            peaks = [read_peak_memory(peer.pid) for peer in state.peers]
             cid = make_client(server).put_blob(file)["cid"]
             command = [sys.executable, "-m", "coterie.cli", "blob", "get", cid, "-o", copy, "--socket", client.socket]
             daemons = [psutil.Process(peer.pid) for peer in state.peers]
             taken_s, cpu_s = time_transfer(lambda: subprocess.run(command, check=True, capture_output=True), daemons)
-            growth = max(read_peak_memory(peer) - peak for peer, peak in zip(state.peers, peaks, strict=True))
+            growth = max(read_peak_memory(peer.pid) - peak for peer, peak in zip(state.peers, peaks, strict=True))
         assert filecmp.cmp(file, copy, shallow=False)
         kubo_s, kubo_cpu_s = time_kubo(folder, file) if shutil.which("ipfs") else (None, None)
     kubo_speed = size_mib / kubo_s if kubo_s else None

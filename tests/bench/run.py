@@ -31,10 +31,12 @@ from bench.figures import (
 BENCHES: Final = {
     "status": "coterie status, wall-clock time",
     "idle": "an idle daemon",
+    "traffic": "the network traffic of idle members",
     "append": "durable appends",
     "merge": "merging a remote log",
     "catchup": "catch-up sync",
     "blobs": "a large blob, compared with Kubo",
+    "distant": "a transfer over a fast link with a long delay, compared with curl",
     "cache": "restoring a large cache, compared with zstd and tar",
     "warm": "a checkout and a cache from spare copies",
     "source": "a second commit, and an interrupted download",

@@ -12,6 +12,7 @@ No namespace has a route to the outside. A lab removes everything that it create
 """
 
 import os
+import shutil
 import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -31,6 +32,11 @@ Nat = Literal["none", "cone", "symmetric"]
 
 COMMAND_S_MAX: Final = 60.0
 _numbers = count(1)
+
+
+def has_lab() -> bool:
+    """Return whether this process can create a lab."""
+    return os.geteuid() == 0 and all(map(shutil.which, ("ip", "nft")))
 
 
 def require_lab() -> None:
