@@ -88,3 +88,18 @@ def test_load_and_status_arrive_with_the_next_heartbeats_even_if_gossip_is_lost(
             assert announcement.machine == changed
 
     swarm.run(scenario)
+
+
+def test_small_changes_in_load_and_disk_space_cause_no_announcement() -> None:
+    total = Resources(2000, GIB, 50 * GIB)
+    swarm = Swarm(SwarmSettings(seed=1), [Member("founder"), Member("a", machine=MachineStatus(total, total))])
+
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(IDLE_FROM_S)
+        swarm.medium.gossip_count, peer, less = 0, swarm.machines["a"].peer, replace(total, disk=49 * GIB)
+        assert peer is not None
+        await peer.deliver(MachineMeasured(MachineStatus(less, less, load_percent=20)))
+        await swarm.until(IDLE_FROM_S + 2 * INTERVAL_S_MAX)
+        assert swarm.medium.gossip_count == 0
+
+    swarm.run(scenario)

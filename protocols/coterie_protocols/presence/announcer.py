@@ -8,7 +8,7 @@ from typing import Final
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
 from coterie_protocols.policy import ALLOW_ALL, Policy
-from coterie_protocols.presence.heartbeats import extract_status
+from coterie_protocols.presence.heartbeats import has_same_status
 from coterie_protocols.presence.router import Router
 from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.message_encoding import encode_message
@@ -81,10 +81,9 @@ class Announcer:
         self._claims_offset = 0
         self._announced_workers = NO_WORKERS
         self._status: Announcement | None = None
-        self._status_since = 0
-        """The number of the first announcement with the current status."""
+        """The first announcement with the current status."""
         self._published_number = 0
-        self._is_repetition = False
+        self._repeated_since: int | None = None
         self.get_reached_quotas: Callable[[], tuple[MemberUsage, ...]] = tuple
         self.get_worker_tags: Callable[[], WorkerTags] = lambda: NO_WORKERS
         self.get_connected_hash: Callable[[], bytes] = bytes
@@ -171,7 +170,9 @@ class Announcer:
         self._interval_factor, self._jitter = self.get_interval_factor(), self._rng.uniform(*JITTER_RANGE)
         events, self._inline_events = tuple(self._inline_events), []
         announcement = self.compose(clock, self._rotate_claims(claims), events, wall_ms=wall_ms)
-        self._is_repetition = is_periodic and self._status_since <= self._published_number
+        assert self._status is not None, "`compose` has recorded the status"
+        is_repetition = is_periodic and self._status.number <= self._published_number
+        self._repeated_since = self._status.number if is_repetition else None
         self._published_number = announcement.number
         self._announced_workers = announcement.workers, announcement.busy_workers
         if (size := len(encode_message(announcement))) > GOSSIP_BYTES_MAX:
@@ -187,10 +188,10 @@ class Announcer:
 
         Lease renewals are never replaced, because gossip also carries them around a connection that has just failed.
         """
-        if not self._is_repetition or published.claims or published.envelopes or published.plan:
+        if self._repeated_since is None or published.claims or published.envelopes or published.plan:
             return None
         load_percent = published.machine.load_percent if published.machine else 0
-        return Heartbeat(published.boot_ms, published.number, self._status_since, published.time_ms, load_percent)
+        return Heartbeat(published.boot_ms, published.number, self._repeated_since, published.time_ms, load_percent)
 
     def _rotate_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
         """Return the claims to list in the next announcement: all of them, or the next batch in rotation."""
@@ -230,6 +231,6 @@ class Announcer:
             machine=machine,
             time_ms=wall_ms,
         )
-        if (status := extract_status(announcement)) != self._status:
-            self._status, self._status_since = status, self._number
+        if self._status is None or not has_same_status(announcement, self._status):
+            self._status = announcement
         return announcement

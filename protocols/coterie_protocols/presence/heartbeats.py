@@ -6,19 +6,31 @@ announcement that it stands for. Failure detection is therefore the same with bo
 
 from collections.abc import Iterable
 from dataclasses import replace
+from math import isclose
+from typing import Final
 
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.resources import GIB
+from coterie_protocols.resources import Resources
 from coterie_protocols.sync.messages import HEARTBEATS_VERSION, Announcement, Heartbeat
 
+DISK_TOLERANCE: Final = 0.05
+"""The relative change of the free disk space that is not worth an announcement."""
 
-def extract_status(announcement: Announcement) -> Announcement:
-    """Return the part of an announcement that a heartbeat confirms. Small changes in free disk space do not count."""
-    if machine := announcement.machine:
-        total, per_job = (replace(amounts, disk=amounts.disk // GIB) for amounts in (machine.total, machine.per_job))
-        machine = replace(machine, total=total, per_job=per_job, load_percent=0)
-    return replace(announcement, number=0, time_ms=0, events=(), envelopes=(), plan=b"", machine=machine)
+
+def has_same_status(new: Announcement, old: Announcement) -> bool:
+    """Return whether two announcements agree in everything that a heartbeat confirms."""
+    if (machine := new.machine) and old.machine:
+        total, per_job = (
+            _round_disk(machine.total, old.machine.total),
+            _round_disk(machine.per_job, old.machine.per_job),
+        )
+        machine = replace(machine, total=total, per_job=per_job, load_percent=old.machine.load_percent)
+    return old == replace(new, number=old.number, time_ms=old.time_ms, events=old.events, machine=machine)
+
+
+def _round_disk(new: Resources, old: Resources) -> Resources:
+    return replace(new, disk=old.disk) if isclose(new.disk, old.disk, rel_tol=DISK_TOLERANCE) else new
 
 
 def expand_heartbeat(heartbeat: Heartbeat, last: Announcement | None) -> Announcement | None:
