@@ -16,7 +16,8 @@ WEB, WEB6 = "/ip4/9.9.9.1/tcp/443", "/ip6/2620:fe::1/tcp/443"
     ("own", "other", "expected"),
     [
         ([LAN, LAN6], [PUBLIC], [LAN]),
-        ([PUBLIC, LAN, PUBLIC6], [LAN], [PUBLIC, PUBLIC6]),
+        ([PUBLIC, LAN, PUBLIC6], [LAN], [PUBLIC, PUBLIC6, LAN]),
+        ([PUBLIC6, LAN, LAN6], [WEB, WEB6], [PUBLIC6, LAN, WEB, WEB6]),
         ([LAN, f"{PUBLIC}/p2p/{OTHER}/p2p-circuit"], [PUBLIC, LAN, PUBLIC6], [LAN, PUBLIC, PUBLIC6]),
         ([PUBLIC], ["/ip4/9.9.9.1/tcp/7411", WEB, WEB6], [PUBLIC, WEB, WEB6]),
         ([WEB], ["/ip4/9.9.9.2/tcp/443"], [WEB]),

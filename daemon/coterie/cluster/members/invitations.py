@@ -90,21 +90,23 @@ def select_contacts(
     """Return the addresses at which a joining peer can reach a member, best first, and how many the token must have.
 
     Required is what a machine on another network needs: the IPv4 and IPv6 addresses of this peer if it is public, and
-    of a member that listens on port 443 or relays for this peer. Then a second member comes before this peer's other
-    addresses, because this peer may be offline when the invitation is used. Circuits are long, so they come last.
+    of a member that listens on port 443 or relays for this peer. So is this peer's first private IPv4 address, which
+    may be the only one that works on its own network. Then a second member comes before this peer's other addresses,
+    because this peer may be offline when the invitation is used. Circuits are long, so they come last.
     """
     known = {entry.peer: [address.address for address in entry.addresses] for entry in others if entry.addresses}
     local_contacts = [MemberContact(local_peer, address) for address in addresses]
     remote_contacts = [MemberContact(peer, known[peer][0]) for peer in known]
     is_dialable = bool(addresses) and is_public(addresses[0])
     required = _select_ip_versions(local_peer, addresses) if is_dialable else local_contacts[:1]
+    required += [contact for contact in local_contacts if _is_private_ipv4(contact.address)][:1]
     relays = [peer for peer in known if any(map(_is_on_web_port, known[peer]))]
     relays += [peer for peer in map(extract_relay_id, addresses) if peer in known]
     if relays and not any(map(_is_on_web_port, addresses)):
         required += _select_ip_versions(relays[0], known[relays[0]])
     optional = [*remote_contacts[:1], *local_contacts, *remote_contacts[1:]]
     optional.sort(key=lambda contact: CIRCUIT in contact.address)
-    return tuple(dict.fromkeys((*required, *optional))), max(1, len(required))
+    return tuple(dict.fromkeys((*required, *optional))), max(1, len(set(required)))
 
 
 def _select_ip_versions(peer: PeerId, addresses: Iterable[str]) -> list[MemberContact]:
@@ -112,6 +114,10 @@ def _select_ip_versions(peer: PeerId, addresses: Iterable[str]) -> list[MemberCo
     direct = sorted((text for text in addresses if CIRCUIT not in text), key=lambda text: not _is_on_web_port(text))
     other = [text for text in direct if is_public(text) and text.startswith("/ip6/") != direct[0].startswith("/ip6/")]
     return [MemberContact(peer, address) for address in (*direct[:1], *other[:1])]
+
+
+def _is_private_ipv4(address: str) -> bool:
+    return CIRCUIT not in address and address.startswith("/ip4/") and not is_public(address)
 
 
 def _is_on_web_port(address: str) -> bool:
