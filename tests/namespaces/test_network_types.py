@@ -3,6 +3,7 @@
 The address ranges are global ones, because the daemon treats private ranges differently. No traffic leaves the lab.
 """
 
+import random
 import re
 import subprocess
 import sys
@@ -18,9 +19,9 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie_protocols.errors import UserError
 from namespaces.lab import Lab, Machine, require_lab
 from namespaces.scattered import CONNECTED_S_MAX, SETTINGS, peer_of, wait_until_all_connected
-from namespaces.test_nat import runs_afar
 from support import connect_proxy
 from support.real_daemon import DaemonProcess, until
+from support.tools import require_tool
 
 pytestmark = pytest.mark.daemons
 
@@ -28,6 +29,22 @@ KINDS: Final = ("public", "cone", "symmetric", "port-443", "proxy", "ipv6")
 QUICK_PAIRS: Final = {("proxy", "ipv6")}
 RELAY_SETTINGS: Final = {"listen": ["/ip4/0.0.0.0/tcp/443", "/ip6/::/tcp/443"], "slots": 0}
 """The settings in "Run a relay" in docs/network.md."""
+DIRECT_PAIRS: Final = {("public", "public"), ("public", "cone"), ("public", "symmetric")}
+"""The pairs that can connect without a relay."""
+ROOT: Final = Path(__file__).parents[2]
+CONTENT: Final = random.Random(1).randbytes(100_000).hex()
+"""More than a public relay would carry over one connection."""
+WORKFLOW: Final = """
+on: push
+jobs:
+  there:
+    runs-on: [self-hosted, far]
+    steps:
+      - uses: actions/checkout@v4
+      - run: echo greetings from afar
+      - {uses: actions/upload-artifact@v4, with: {name: built, path: content}}
+      - run: exit 1
+"""
 HOSTING6, INTERNET6 = "2a0f:7:7::", "2a0f:7:8::"
 
 
@@ -126,6 +143,22 @@ def restart(daemon: DaemonProcess, **settings: object) -> None:
     daemon.start().wait_until_ready()
 
 
+def use_job_afar(daemon: DaemonProcess, tree: Path) -> None:
+    """Run a job on the `far` member, and check its source tree, shell, log and artifact from `daemon`."""
+    tree.mkdir()
+    (tree / "ci.yml").write_text(WORKFLOW)
+    (tree / "content").write_text(CONTENT)
+    run = daemon.run_command("submit", tree / "ci.yml", "--no-wait", "--pause-on-failure").stdout.strip()
+    shell = daemon.run_command("shell", run, "--", "cat", "content")
+    assert (shell.code, shell.stdout == CONTENT) == (0, True), shell.stderr
+    daemon.run_command("shell", run, "--skip", "--no-copy")
+    result = daemon.wait_until_finished(run, 60.0)
+    assert (result["status"], result["jobs"][0]["attempt"]) == ("success", 1)
+    assert "greetings from afar" in daemon.run_command("workflow", "logs", run).stdout
+    download = daemon.run_command("download", run, "-o", tree / "out")
+    assert [path.read_text() == CONTENT for path in (tree / "out").rglob("content")] == [True], download.stderr
+
+
 @pytest.mark.parametrize(
     ("near_kind", "far_kind"),
     [
@@ -135,19 +168,39 @@ def restart(daemon: DaemonProcess, **settings: object) -> None:
 )
 def test_members_work_together_with_a_relay(internet: Internet, tmp_path: Path, near_kind: str, far_kind: str) -> None:
     near = found(internet.add("near", near_kind))
+    far = internet.add("far", far_kind, labels=["far"])
+    if (near_kind, far_kind) not in DIRECT_PAIRS:
+        wait_for_fix(invite(near, far, "work"), r"add a relay on port 443 \(.*\), then join with a new invitation")
+        far.stop()
     relay = invite(near, internet.add("relay", "relay", **RELAY_SETTINGS), "observe")
     if near_kind != "public":
         restart(near, bootstrap=[wait_for_fix(relay, r"on the inviting machine, add (\S+) to the `bootstrap`")[1]])
     wait_until_all_connected(near, relay)
     until(near.client.members, lambda view: all(member["addresses"] for member in view["members"]), CONNECTED_S_MAX)
-    far = invite(near, internet.add("far", far_kind, labels=["far"]), "work")
-    wait_until_all_connected(near, relay, far)
-    runs_afar(near, tmp_path)
+    wait_until_all_connected(near, relay, invite(near, far, "work"))
+    use_job_afar(near, tmp_path / "app")
     (path,) = (path for path in near.client.network()["report"]["connections"]["paths"] if path["peer"] == peer_of(far))
     if near_kind != "public" and far_kind != "cone":
         assert (path["route"], path["relay"]) == ("relayed", peer_of(relay))
     print(f"{near_kind} and {far_kind}:", near.run_command("network", "status").stdout)
     assert "s3cret" not in "".join(log.read_text() for log in tmp_path.glob("*.log"))
+
+
+def test_the_recipe_lets_the_service_bind_port_443() -> None:
+    """Like the service, the process has no capabilities. A private network would hide the server's setting from it."""
+    require_lab()
+    require_tool("setpriv")
+    unit = (ROOT / "systemd/coterie.service").read_text()
+    assert not re.search("^(PrivateNetwork|NetworkNamespacePath|SocketBindDeny)=", unit, re.MULTILINE)
+    (setting,) = re.findall(r"echo (net\.\S+) \| sudo tee", (ROOT / "docs/network.md").read_text())
+    bind = "import socket; socket.socket().bind(('0.0.0.0', 443))"
+    command = ("setpriv", "--bounding-set=-all", "--inh-caps=-all", "--no-new-privs", sys.executable, "-c", bind)
+    with Lab() as lab:
+        server = lab.machine("relay", lab.switch("hosting", "45.7.7.0/24"))
+        with pytest.raises(AssertionError, match="PermissionError"):
+            server.run(*command)
+        server.run("sysctl", "-q", "-w", setting)
+        server.run(*command)
 
 
 @pytest.mark.nightly
