@@ -216,11 +216,17 @@ class StopTask:
 
 @dataclass(frozen=True, slots=True)
 class FetchBlobs:
-    """Fetch and store these blobs, trying the peers in `sources` first. They count toward the quota of `member`."""
+    """Fetch and store these blobs, trying the peers in `sources` first. They count toward the quota of `member`.
+
+    `upstream` lists members that are expected to fetch them too, and that never wait for this peer. A backup is needed
+    only if none of them confirms that it has stored the blobs.
+    """
 
     blobs: tuple[Cid, ...]
     sources: tuple[PeerId, ...]
     member: PeerId
+    upstream: tuple[PeerId, ...] = ()
+    is_backup: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,10 +238,11 @@ class KeepPlan:
 
 @dataclass(frozen=True, slots=True)
 class WatchBlob:
-    """Deliver `BlobAvailable` if little or nothing of a large blob remains to be downloaded, now or soon."""
+    """Deliver `TransferEstimated` for a large blob that `holder` produced, now and whenever the estimate changes."""
 
     blob: Cid
     size_bytes: int
+    holder: PeerId
 
 
 @dataclass(frozen=True, slots=True)

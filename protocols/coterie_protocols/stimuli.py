@@ -236,10 +236,13 @@ class OfferChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class BlobAvailable:
-    """Little or nothing of a blob remains to be downloaded. This answers `WatchBlob`."""
+class TransferEstimated:
+    """The expected time to get the rest of a blob, or 0 if that is negligible. This answers `WatchBlob`."""
 
     blob: Cid
+    remaining_s: float
+    is_running: bool = False
+    """Whether the blob is being downloaded, or is queued for that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,7 +373,7 @@ Stimulus = (
     | PolicyChanged
     | OfferChanged
     | MachineMeasured
-    | BlobAvailable
+    | TransferEstimated
     | TaskEnded
     | WorkerWaiting
     | WorkerLeft

@@ -60,7 +60,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
         stack.callback(cluster.end)
         file, copy = directory / "blob", directory / "copy"
         write_random_file(file, SIZE_MIB[effort])
-        server, laptop = cluster.in_public("server"), cluster.at_home("laptop", line=LinkProfile(ONE_WAY_MS))
+        server = cluster.in_public("server", local_discovery=False)
+        laptop = cluster.at_home("laptop", line=LinkProfile(ONE_WAY_MS), local_discovery=False)
         cluster.machines["server"].run(*SHAPER.split())
         wait_until_all_connected(server, laptop)
         until(laptop.client.network, lambda view: view["report"]["connections"]["paths"][0]["rtt_s"], 60.0)

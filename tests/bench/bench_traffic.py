@@ -4,7 +4,6 @@ One member has a public address, and each of the others is behind its own NAT. T
 each member's interface, in both directions, so they include acknowledgements, keepalives and all headers.
 """
 
-import json
 import sys
 import tempfile
 import time
@@ -30,18 +29,20 @@ DAY_S: Final = 86_400
 
 def read_counters(machine: Machine) -> tuple[int, int]:
     """Return the bytes and the packets that a machine has sent and received."""
-    counters = json.loads(machine.run("ip", "-json", "-stats", "link", "show", "eth0"))[0]["stats64"]
+    counters = machine.read_counters()
     return counters["rx"]["bytes"] + counters["tx"]["bytes"], counters["rx"]["packets"] + counters["tx"]["packets"]
 
 
 def measure_members(count: int, effort: Effort) -> Figure:
-    defaults = {name: getattr(Settings(), name) for name in ("lease_s", "presence_interval_s")}
+    settings = {name: getattr(Settings(), name) for name in ("lease_s", "presence_interval_s")} | {
+        "local_discovery": False
+    }
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as directory, Lab() as lab:
         cluster = NamespaceCluster(lab, Path(directory))
         try:
-            cluster.in_public("server", **defaults)
+            cluster.in_public("server", **settings)
             for number in range(1, count):
-                cluster.at_home(f"laptop{number}", **defaults)
+                cluster.at_home(f"laptop{number}", **settings)
             wait_until_all_connected(*cluster.daemons.values())
             time.sleep(SETTLING_S[effort])
             before, started_at = list(map(read_counters, cluster.machines.values())), time.monotonic()

@@ -37,6 +37,7 @@ from coterie_protocols.sync.message_encoding import (
     encode_message,
 )
 from coterie_protocols.sync.requests import (
+    AwaitRequest,
     BlobRequest,
     ChunkListRequest,
     RangesRequest,
@@ -185,7 +186,12 @@ def corpus() -> list[bytes]:
     registered = encode_registration(RegisteredWorkflow("a.yml", "on: push", variables={"": {"A": "b"}}))
     pasted = f"coterie join {whole_token}".encode()
     blob = blob_cid_from_digest(bytes(32))
-    requests = (BlobRequest(blob, 1, 2), ChunkListRequest(blob), RangesRequest(blob, ((0, 1), (300, 70_000))))
+    requests = (
+        BlobRequest(blob, 1, 2),
+        ChunkListRequest(blob),
+        AwaitRequest(blob),
+        RangesRequest(blob, ((0, 1), (300, 70_000))),
+    )
     return [
         *seeds,
         *map(encode_request, requests),

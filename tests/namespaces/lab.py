@@ -11,6 +11,7 @@ No namespace has a route to the outside. A lab removes everything that it create
         laptop.run("ping", "-c1", "198.51.100.1")
 """
 
+import json
 import os
 import shutil
 import subprocess
@@ -94,6 +95,11 @@ class Machine:
     def run(self, *command: str) -> str:
         """Run a command, assert that it succeeds, and return its output."""
         return self.namespace.run(*command)
+
+    def read_counters(self) -> dict[str, dict[str, int]]:
+        """Return the counters of `eth0`, such as `["rx"]["bytes"]` and `["tx"]["packets"]`."""
+        (link,) = json.loads(self.run("ip", "-json", "-stats", "link", "show", "eth0"))
+        return dict(link["stats64"])
 
     def unplug(self, interface: str = "eth0") -> None:
         """Drop all packets from now on. The machine's link stays up, as in an upstream failure."""

@@ -47,6 +47,8 @@ class Slow:
     extra_s: float
     from_s: float
     to_s: float
+    bytes_per_s: float = float("inf")
+    """The speed that all of its fetches share, in both directions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +148,7 @@ class NetworkConditions:
         self._loses = [fault for fault in faults if isinstance(fault, MessageLoss)]
         self._duplicates = [fault for fault in faults if isinstance(fault, Duplicate)]
         self._delays = [fault for fault in faults if isinstance(fault, Delay)]
+        self._busy_until: dict[Slow, float] = {}
         self._slows = [fault for fault in faults if isinstance(fault, Slow)]
 
     def lost(self, now: float) -> bool:
@@ -162,8 +165,22 @@ class NetworkConditions:
         for delay in self._delays:
             if delay.from_s <= now < delay.to_s:
                 min_s, max_s = delay.min_s, delay.max_s
-        slow = sum(s.extra_s for s in self._slows if s.machine in (sender, receiver) and s.from_s <= now < s.to_s)
-        return self._chance.uniform(min_s, max_s) + slow
+        return self._chance.uniform(min_s, max_s) + sum(s.extra_s for s in self._find_slows(sender, receiver, now))
+
+    def _find_slows(self, one: str, other: str, now: float) -> list[Slow]:
+        return [slow for slow in self._slows if slow.machine in (one, other) and slow.from_s <= now < slow.to_s]
+
+    def get_rtt_s(self, one: str, other: str, now: float) -> float:
+        """Return the shortest round-trip time."""
+        return 2 * (BASE_DELAY_S[0] + sum(slow.extra_s for slow in self._find_slows(one, other, now)))
+
+    def reserve_link(self, sender: str, receiver: str, size_bytes: int, now: float) -> float:
+        """Queue data on the slow links of its route, and return the seconds until it has passed them."""
+        passed_at = now
+        for slow in self._find_slows(sender, receiver, now):
+            passed_at = max(passed_at, self._busy_until.get(slow, now)) + size_bytes / slow.bytes_per_s
+            self._busy_until[slow] = passed_at
+        return passed_at - now
 
     def severed_until(self, sender: str, receiver: str, now: float) -> float | None:
         """Return the time at which the route reopens, or None if it is open."""

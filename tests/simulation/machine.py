@@ -183,18 +183,21 @@ class Machine:
         self.store.crash()
         peer = self.peer = self._new_peer()
         members = peer.replica.state
+        downloads: dict[Cid, trio.Event] = {}
         network = MemoryNetwork(
             self._medium,
             self.name,
             self.peer_id,
             peer.deliver,
-            make_request_handler(self.files),
+            make_request_handler(self.files, downloads),
             lambda other: other in members.members,
             self.book,
             peer.replica.group_keys.get_aliases(),
         )
         self.network = network
-        copies = BlobFetcher(self.files, network, lambda: tuple(members.members), peer.is_alive, UnlimitedQuotas())
+        copies = BlobFetcher(
+            self.files, network, lambda: tuple(members.members), peer.is_alive, UnlimitedQuotas(), fetching=downloads
+        )
         self.blob_fetcher = copies
         runner = FakeRunner(self.name, self.settings.work, self.settings.seed, self._journal, self._medium)
         network.rise()

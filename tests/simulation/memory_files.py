@@ -1,12 +1,13 @@
 """In-memory implementations of the `Blobs` and `Logs` ports, and a handler that serves them."""
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Container
 from contextlib import asynccontextmanager
 from io import BufferedReader, BytesIO
 from pathlib import Path
 from typing import assert_never
 
 from coterie.peer.disk_quotas import DiskQuotas
+from coterie.peer.fetch_server import CHUNK_BYTES, await_blob
 from coterie.ports.blobs import BlobRemoval, Blobs
 from coterie.ports.network import Serve
 from coterie.ports.tasks import LogWriter
@@ -16,6 +17,7 @@ from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.requests import (
+    AwaitRequest,
     BlobRequest,
     ChunkListRequest,
     LogRequest,
@@ -151,7 +153,7 @@ def _path(run: RunId, task: str, attempt: int) -> Path:
     return Path(run) / task.replace("/", "_") / str(attempt)
 
 
-def make_request_handler(files: MemoryFiles) -> Serve:
+def make_request_handler(files: MemoryFiles, downloading: Container[Cid] = ()) -> Serve:
     """Return a handler for blob and log requests."""
 
     @asynccontextmanager
@@ -159,9 +161,11 @@ def make_request_handler(files: MemoryFiles) -> Serve:
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():
-                yield _once(files.blob(request.blob)[request.offset :])
+                yield _split(files.blob(request.blob)[request.offset :])
             case ChunkListRequest() | RangesRequest():
                 raise BadMessage("source tree not found")
+            case AwaitRequest():
+                yield await_blob(files, request.blob, downloading)
             case LogRequest():
                 yield files.read(request.run, request.task, request.attempt, request.offset, request.follow)
             case _:
@@ -170,5 +174,6 @@ def make_request_handler(files: MemoryFiles) -> Serve:
     return serve
 
 
-async def _once(data: bytes) -> AsyncIterator[bytes]:
-    yield data
+async def _split(data: bytes) -> AsyncIterator[bytes]:
+    for start in range(0, len(data) or 1, CHUNK_BYTES):
+        yield data[start : start + CHUNK_BYTES]

@@ -5,6 +5,7 @@ be dropped, duplicated or reordered.
 """
 
 import math
+from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from dataclasses import dataclass, field
@@ -76,6 +77,8 @@ class Medium:
         self.up: dict[PeerId, MemoryNetwork] = {}
         self.on_frame: Callable[[PeerId, PeerId, bytes], None] = lambda sender, receiver, data: None
         self.gossip_count = 0
+        self.served_bytes = Counter[tuple[str, str]]()
+        """The size of all fetch responses, by the names of the server and the client."""
         self.on_gossip: Callable[[PeerId, PeerId], None] = lambda author, receiver: None
         self._started_at = 0.0
 
@@ -210,6 +213,14 @@ class MemoryNetwork:
     def connected(self) -> frozenset[PeerId]:
         return frozenset(self._wires)
 
+    def get_rtt_s(self, peer: PeerId) -> float | None:
+        wire = self._wires.get(peer)
+        return (
+            None
+            if wire is None
+            else self._medium.weather.get_rtt_s(self.name, wire.other(self).name, self._medium.now())
+        )
+
     def broadcast(self, data: bytes) -> None:
         """Gossip a message, subject to the real network's rate limit per author."""
         second, count = self._announced
@@ -284,6 +295,11 @@ class MemoryNetwork:
     ) -> AsyncGenerator[bytes]:
         try:
             async for chunk in chunks:
+                self._medium.served_bytes[server.name, self.name] += len(chunk)
+                if transfer_s := self._medium.weather.reserve_link(
+                    server.name, self.name, len(chunk), self._medium.now()
+                ):
+                    await trio.sleep(transfer_s)
                 await self._travel(wire, server, self)
                 yield chunk
         except BadMessage as error:

@@ -64,6 +64,9 @@ class FakeNetwork:
     def connected(self) -> frozenset[PeerId]:
         return frozenset(self.connected_peers)
 
+    def get_rtt_s(self, peer: PeerId) -> float | None:
+        return None
+
     def broadcast(self, data: bytes) -> None:
         self._record(None, decode_announcement_untrusted(data))
 

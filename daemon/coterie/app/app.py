@@ -189,6 +189,7 @@ async def _open_resources(
                     create_log_finder(replica.runs),
                     components.uploads,
                     components.source_chunks,
+                    components.downloads,
                 ),
                 lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),

@@ -8,6 +8,7 @@ from importlib.metadata import version
 from typing import Final
 
 import structlog
+import trio
 
 from coterie.app.data_directory import QUOTAS_FILE, has_run_before
 from coterie.app.peer_settings import (
@@ -36,6 +37,7 @@ from coterie.store.blobs.blob_store import BlobStore
 from coterie.store.blobs.source_chunks import StoredSourceChunks
 from coterie.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES
 from coterie_protocols.replica.replica import Replica
@@ -64,6 +66,7 @@ class DaemonComponents:
     jobs: JobRunner
     source_chunks: StoredSourceChunks
     uploads: UploadProgress = field(default_factory=UploadProgress)
+    downloads: dict[Cid, trio.Event] = field(default_factory=dict[Cid, trio.Event])
 
 
 def build_components(

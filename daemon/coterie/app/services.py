@@ -116,6 +116,7 @@ def build_services(
         peer.is_alive,
         components.quotas,
         components.source_chunks,
+        components.downloads,
     )
     inventory = _build_inventory(settings, components)
     collector = _build_collector(settings, components, inventory)

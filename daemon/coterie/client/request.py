@@ -218,22 +218,26 @@ def upload_tree(
     on_warning: Callable[[str], None] = _warn,
     workflow: str = "",
     value_files: Collection[Path] = (),
+    *,
+    is_long_lived: bool = False,
 ) -> str:
     """Archive and upload the tree at `root`, and return the name to use in the submission.
 
     `workflow` is the workflow's text, which may request more Git history than the latest commit. `on_warning` is called
-    for each excluded file. `value_files` are the files from which secrets and variables were read. Raise UserError if
-    the tree is too large or is the root or home directory.
+    for each excluded file. `value_files` are the files from which secrets and variables were read. A tree that
+    `is_long_lived` must be readable by any member that may join later. Raise UserError if the tree is too large or is
+    the root or home directory.
     """
     from coterie.source.tree import pack_for_run, pack_source
 
     if root in (Path("/"), get_home_dir()):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
-    client.health()  # fail before archiving a large tree if the daemon is not running
+    status = client.status()  # also fails before archiving a large tree if the daemon is not running
+    for_older = is_long_lived or bool(status.get("to_upgrade", True))  # a daemon before 0.3.0 lacks the key
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
         excluded = (
-            pack_for_run(root, tar, [workflow], True, value_files) if workflow else pack_source(root, tar).skipped
+            pack_for_run(root, tar, [workflow], for_older, value_files) if workflow else pack_source(root, tar).skipped
         )
         for name in excluded:
             on_warning(f"excluded from the source tree: {name}")

@@ -78,6 +78,11 @@ class Libp2pNetwork:
         """Return the peers that have a live connection."""
         return self.components.connections.peers()
 
+    def get_rtt_s(self, peer: PeerId) -> float | None:
+        """Return the shortest round-trip time of the best connection to `peer`, or None if it is unknown."""
+        session = self.components.connections.get_session(peer)
+        return session.rank_links()[0].coterie_transport.rtt_s_min if session else None
+
     def broadcast(self, data: bytes) -> None:
         """Publish by gossip without blocking. Raise ValueError if `data` exceeds `gossip_bytes_max`."""
         self.components.gossip.broadcast(data)

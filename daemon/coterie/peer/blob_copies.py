@@ -83,7 +83,8 @@ def build_copier(
 
     def list_workers() -> list[PeerId]:
         members, peers = replica.members, connected()
-        return [peer for peer in members.find_with_role("work") if peer in peers and members.is_online(peer)]
+        workers = [peer for peer in members.find_with_role("work") if peer in peers and members.is_online(peer)]
+        return list(filter(replica.capacity.get_slots, workers)) or workers
 
     def accepts(member: PeerId) -> bool:
         return replica.local.may("work") and replica.members.may(member, "submit")

@@ -2,7 +2,7 @@
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from math import inf
 from typing import Final, NamedTuple
@@ -32,6 +32,8 @@ COPY_BYTES_MAX: Final = 1024 * 1024
 """How many stored bytes are read at once."""
 COPIES_PER_REQUEST_MAX: Final = 64
 """Limits the copying during one response. The server aborts a response that is not read for some seconds."""
+SAMPLE_BYTES: Final = 1024 * 1024
+"""How much is downloaded for each measurement of the speed."""
 
 log = structlog.get_logger(__name__)
 
@@ -47,11 +49,17 @@ class _Segment(NamedTuple):
 class BlobDownload:
     """Produces the bytes of a blob from `position` on. The caller must verify them against the CID.
 
-    With `source_chunks`, only the parts of a source tree that no stored tree has are downloaded.
+    With `source_chunks`, only the parts of a source tree that no stored tree has are downloaded. `on_speed`
+    receives measurements in bytes per second.
     """
 
     def __init__(
-        self, network: Network, cid: Cid, position: int = 0, source_chunks: SourceChunks | None = None
+        self,
+        network: Network,
+        cid: Cid,
+        position: int = 0,
+        source_chunks: SourceChunks | None = None,
+        on_speed: Callable[[PeerId, float], None] = lambda peer, speed: None,
     ) -> None:
         self._network = network
         self._source_chunks = source_chunks
@@ -59,6 +67,11 @@ class BlobDownload:
         """The segments according to each peer that was asked. They are empty if the peer sent no chunk list."""
         self._segments: Sequence[_Segment] = ()
         self._received_bytes = 0
+        self._on_speed = on_speed
+        self._sample_start = 0.0, 0, position
+        """The time, the received bytes and the position."""
+        self.peer: PeerId | None = None
+        """The peer that is being asked."""
         self.cid = cid
         self.position = position
         self.chunk_list = b""
@@ -71,6 +84,11 @@ class BlobDownload:
             return None
         missing = (segment for segment in self._segments if not segment.stored and segment.end > self.position)
         return sum(segment.end - max(segment.start, self.position) for segment in missing)
+
+    async def prepare(self, peer: PeerId) -> None:
+        """Request only the chunk list, so that `count_missing_bytes` has a result before the transfer starts."""
+        if self._source_chunks is not None:
+            self._segments = self._plans[peer] = await self._plan(peer, self._source_chunks)
 
     async def stream(self, peers: Iterable[PeerId], search_deadline: float = inf) -> AsyncGenerator[bytes]:
         """Yield the bytes, trying the peers in order. Raise Unreachable if none completes the transfer.
@@ -85,10 +103,12 @@ class BlobDownload:
             if retries:
                 await trio.sleep(RESUME_DELAYS_S[retries - 1])
             received_bytes = self._received_bytes
+            self.peer, self._sample_start = peer, (trio.current_time(), received_bytes, self.position)
             try:
                 async with aclosing(self._read_from(peer)) as chunks:
                     async for chunk in chunks:
                         self.position += len(chunk)
+                        self._measure_speed(peer)
                         yield chunk
             except Unreachable as error:
                 log.debug("blob not fetched", blob=self.cid, peer=peer, position=self.position, reason=str(error))
@@ -101,6 +121,14 @@ class BlobDownload:
                 self.senders.add(peer)
                 return
         raise failure
+
+    def _measure_speed(self, peer: PeerId) -> None:
+        """Report the speed of each sample, unless most of its bytes were copied from stored trees."""
+        now, (started_at, received_bytes, position) = trio.current_time(), self._sample_start
+        if (sample_bytes := self._received_bytes - received_bytes) >= SAMPLE_BYTES:
+            if now > started_at and 2 * sample_bytes >= self.position - position:
+                self._on_speed(peer, sample_bytes / (now - started_at))
+            self._sample_start = now, self._received_bytes, self.position
 
     async def _read_from(self, peer: PeerId) -> AsyncGenerator[bytes]:
         if self._source_chunks is not None:

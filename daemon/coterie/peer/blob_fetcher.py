@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 import trio
@@ -10,14 +10,19 @@ import trio
 from coterie.peer.blob_download import BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
 from coterie.peer.inline_plans import expand_plan_untrusted
+from coterie.peer.link_speeds import LinkSpeeds
 from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
+from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.stimuli import TransferEstimated
+from coterie_protocols.sync.requests import AwaitRequest, encode_request
 
 QUEUED_FETCHES_MAX: Final = 4096
 CONCURRENT_FETCHES_MAX: Final = 4
@@ -28,8 +33,24 @@ REJOIN_S_MAX: Final = 10.0
 CONNECTION_POLL_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 600.0
 ANNOUNCED_PLANS_MAX: Final = 16
+UPSTREAM_WAIT_S_MAX: Final = 600.0
+"""How long to wait for other members to finish their downloads of a blob."""
+NEARER_PEERS_MAX: Final = 3
+"""The number of nearby members that are asked for a blob before its distant source."""
+NEGLIGIBLE_TRANSFER_S: Final = 0.5
+"""A shorter download is faster than waiting for another machine."""
 
 log = structlog.get_logger(__name__)
+
+
+class _Prefetch(NamedTuple):
+    """A queued background fetch. See `FetchBlobs`."""
+
+    cid: Cid
+    sources: tuple[PeerId, ...]
+    member: PeerId | None
+    upstream: tuple[PeerId, ...]
+    is_backup: bool
 
 
 class BlobFetcher:
@@ -37,7 +58,7 @@ class BlobFetcher:
 
     `members` lists the peers to query, and `is_alive` returns whether a peer is considered online. A blob fetched on
     behalf of a `member` is charged to that member's quota. A blob fetched without a `member` is for the local user and
-    is not charged.
+    is not charged. `fetching` is kept up to date with the blobs that are being fetched.
     """
 
     def __init__(
@@ -48,6 +69,7 @@ class BlobFetcher:
         is_alive: Callable[[PeerId], bool],
         quotas: DiskQuotas,
         source_chunks: SourceChunks | None = None,
+        fetching: dict[Cid, trio.Event] | None = None,
     ) -> None:
         self._blobs = blobs
         self._network = network
@@ -55,10 +77,11 @@ class BlobFetcher:
         self._is_alive = is_alive
         self.quotas = quotas
         self._source_chunks = source_chunks
-        self._send_channel, self._receive_channel = trio.open_memory_channel[
-            tuple[Cid, tuple[PeerId, ...], PeerId | None]
-        ](QUEUED_FETCHES_MAX)
-        self._fetching: dict[Cid, trio.Event] = {}
+        self._send_channel, self._receive_channel = trio.open_memory_channel[_Prefetch](QUEUED_FETCHES_MAX)
+        self._fetching: dict[Cid, trio.Event] = {} if fetching is None else fetching
+        self._queued: dict[Cid, _Prefetch] = {}
+        """The unfinished background fetches, except for backups."""
+        self._speeds = LinkSpeeds(network.get_rtt_s)
         self._downloads: dict[Cid, BlobDownload] = {}
         self._announced_plans = BoundedCache[Cid, bytes](ANNOUNCED_PLANS_MAX)
         self._stall_timeouts: set[trio.CancelScope] = set()
@@ -76,22 +99,45 @@ class BlobFetcher:
             return missing_bytes
         return None if size_bytes is None else max(0, size_bytes - self._blobs.get_partial_size(cid))
 
+    def estimate_transfer(self, watch: WatchBlob) -> TransferEstimated:
+        """Estimate how long the rest of a blob would take, without any network request."""
+        cid, download = watch.blob, self._downloads.get(watch.blob)
+        missing_bytes = self.estimate_missing_bytes(cid, watch.size_bytes) or 0
+        if download is not None:
+            missing_bytes = min(missing_bytes, watch.size_bytes - download.position)
+        remaining_s = missing_bytes / self._speeds.estimate((download.peer if download else None) or watch.holder)
+        if remaining_s <= NEGLIGIBLE_TRANSFER_S:
+            return TransferEstimated(cid, 0.0)
+        return TransferEstimated(cid, remaining_s, cid in self._fetching or cid in self._queued)
+
     def keep_plan(self, compressed: bytes) -> None:
         """Keep an announced plan in memory. It is stored, and charged to a quota, only if it is then fetched."""
         if (content := expand_plan_untrusted(compressed)) is not None:
             self._announced_plans.put(compute_file_cid(content), content)
 
-    def prefetch(self, blobs: Sequence[Cid], sources: Sequence[PeerId], member: PeerId | None = None) -> None:
-        """Queue blobs for background fetching. If the queue is full, the new request is dropped.
+    def prefetch(
+        self,
+        blobs: Sequence[Cid],
+        sources: Sequence[PeerId],
+        member: PeerId | None = None,
+        upstream: Sequence[PeerId] = (),
+        *,
+        is_backup: bool = False,
+    ) -> None:
+        """Queue a background fetch, as `FetchBlobs` describes it. If the queue is full, the new request is dropped.
 
         Blobs that were evicted from this machine are not fetched again.
         """
         for cid in blobs:
             if not self._blobs.has(cid) and self._blobs.get_removal(cid) is None:
+                item = _Prefetch(cid, tuple(sources), member, tuple(upstream), is_backup)
                 try:
-                    self._send_channel.send_nowait((cid, tuple(sources), member))
+                    self._send_channel.send_nowait(item)
                 except trio.WouldBlock:
                     log.warning("blob not replicated: the fetch queue is full", blob=cid)
+                else:
+                    if not is_backup:
+                        self._queued[cid] = item
 
     async def require(
         self, blobs: Sequence[Cid], sources: Sequence[PeerId], return_s: float = 0.0, member: PeerId | None = None
@@ -148,8 +194,10 @@ class BlobFetcher:
                 nursery.start_soon(self._process_queue)
 
     async def _process_queue(self) -> None:
-        async for cid, sources, member in self._receive_channel.clone():
+        async for cid, sources, member, upstream, is_backup in self._receive_channel.clone():
             try:
+                if is_backup and await self._wait_for_holder(cid, upstream):
+                    continue
                 if not await self._ensure_present(cid, sources, member):
                     log.debug("blob not replicated: no reachable peer has it", blob=cid)
             except QuotaExceeded as error:  # DiskQuotas logs one warning for this
@@ -160,6 +208,37 @@ class BlobFetcher:
                 ):  # a full disk fails every blob, so throttle the warning
                     log.warning("cannot store replicated blobs", reason=str(error))
                     self._next_warning_at = trio.current_time() + WARNING_INTERVAL_S
+            finally:
+                self._queued.pop(cid, None)
+
+    async def _wait_for_holder(self, cid: Cid, peers: Iterable[PeerId]) -> PeerId | None:
+        """Return the first of `peers` that has a blob or completes its download, or None if none does."""
+        with trio.move_on_after(UPSTREAM_WAIT_S_MAX):
+            for peer in peers:
+                try:
+                    async with self._network.fetch(peer, encode_request(AwaitRequest(cid))) as progress:
+                        async for _ in progress:
+                            self._reset_stall_timeouts()
+                except Unreachable as error:  # older releases reject the request
+                    log.debug("blob not stored by another member", blob=cid, peer=peer, reason=str(error))
+                else:
+                    return peer
+        return None
+
+    async def _wait_for_nearby_copy(self, download: BlobDownload) -> PeerId | None:
+        """Wait for a nearby member that is downloading the same large blob, so that its source sends it only once."""
+        item = self._queued.get(download.cid)
+        if item is None or not item.upstream:
+            return None
+        source, connected = item.sources[0], self._network.connected()
+        upstream = [peer for peer in item.upstream if peer in connected]
+        nearby = self._speeds.find_nearer(upstream, source) or list(filter(self._speeds.is_local, upstream))
+        if not nearby:
+            return None
+        await download.prepare(source)
+        missing_bytes = download.count_missing_bytes()
+        is_small = missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES
+        return None if is_small else await self._wait_for_holder(download.cid, nearby[:1])
 
     async def _ensure_present(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
         """Fetch a blob unless an intact copy is present, sharing one transfer among concurrent callers."""
@@ -178,6 +257,9 @@ class BlobFetcher:
                 return True
             connected = self._network.connected()
             connected_peers = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
+            if connected_peers:
+                nearer = self._speeds.find_nearer(connected_peers, connected_peers[0])[:NEARER_PEERS_MAX]
+                connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))
             # In a large coterie, an online peer may need to be dialed first.
             unconnected_sources = [peer for peer in sources if peer not in connected]
             return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member)
@@ -192,7 +274,10 @@ class BlobFetcher:
         If the result is wrong, any of its parts may be at fault. Each peer is then asked for the whole blob.
         """
         offset = self._blobs.get_partial_size(cid)
-        download = BlobDownload(self._network, cid, offset, self._source_chunks)
+        download = BlobDownload(self._network, cid, offset, self._source_chunks, self._speeds.record)
+        self._downloads[cid] = download
+        if holder := await self._wait_for_nearby_copy(download):
+            peers = tuple(dict.fromkeys((holder, *peers)))
         try:
             await self._receive(download, peers, member)
         except Unreachable:
@@ -232,9 +317,12 @@ class BlobFetcher:
         """Yield the chunks, reserving quota for each and resetting the stall timeouts."""
         async for chunk in chunks:
             reservation.add(len(chunk))
-            for stall_timeout in self._stall_timeouts:
-                stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
+            self._reset_stall_timeouts()
             yield chunk
+
+    def _reset_stall_timeouts(self) -> None:
+        for stall_timeout in self._stall_timeouts:
+            stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
 
 
 async def _yield_once(content: bytes) -> AsyncGenerator[bytes]:

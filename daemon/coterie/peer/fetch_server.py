@@ -1,6 +1,6 @@
 """The handler for members' `fetch` requests: serves blobs, and the logs of attempts that ran on this machine."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable
 from contextlib import aclosing, asynccontextmanager
 from os import SEEK_END
 from sys import maxsize
@@ -18,6 +18,7 @@ from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.sync.requests import (
+    AwaitRequest,
     BlobRequest,
     ChunkListRequest,
     LogRequest,
@@ -27,6 +28,10 @@ from coterie_protocols.sync.requests import (
 
 CHUNK_BYTES: Final = 256 * 1024
 UPLOADS_MAX: Final = 256
+DOWNLOAD_START_S_MAX: Final = 1.0
+"""How long a download may take to start. The requester may have learned of the run before this machine."""
+AWAIT_POLL_S: Final = 0.05
+PROGRESS_INTERVAL_S: Final = 5.0
 
 
 class UploadProgress(BoundedCache[Cid, int]):
@@ -53,10 +58,12 @@ def create_fetch_handler(
     find_log: FindLogBlob = _find_no_log,
     uploads: UploadProgress | None = None,
     source_chunks: SourceChunks | None = None,
+    downloading: Container[Cid] = (),
 ) -> Serve:
     """Return a handler for fetch requests.
 
-    `find_log` returns the blob of a finished log, whose file may have been deleted.
+    `find_log` returns the blob of a finished log, whose file may have been deleted. `downloading` has the blobs that
+    this machine is fetching.
     """
     progress = UploadProgress() if uploads is None else uploads
 
@@ -77,6 +84,9 @@ def create_fetch_handler(
                     yield chunks
             case ChunkListRequest():
                 async with aclosing(_read_chunk_list(source_chunks, request.blob)) as chunks:
+                    yield chunks
+            case AwaitRequest():
+                async with aclosing(await_blob(blobs, request.blob, downloading)) as chunks:
                     yield chunks
             case LogRequest():
                 log_blob = find_log(request)
@@ -99,6 +109,18 @@ def create_log_finder(runs: RunQueries) -> FindLogBlob:
         return None if done is None or done.op.attempt != request.attempt else done.op.log
 
     return log_of
+
+
+async def await_blob(blobs: Blobs, cid: Cid, downloading: Container[Cid]) -> AsyncGenerator[bytes]:
+    """Finish once an intact copy of a blob is stored. Meanwhile, yield a byte at intervals to show progress."""
+    started_at = reported_at = trio.current_time()
+    while not blobs.has(cid) and (cid in downloading or trio.current_time() < started_at + DOWNLOAD_START_S_MAX):
+        await trio.sleep(AWAIT_POLL_S)
+        if trio.current_time() >= reported_at + PROGRESS_INTERVAL_S:
+            reported_at = trio.current_time()
+            yield b"."
+    if not await blobs.verify(cid):
+        raise BadMessage("blob not found")
 
 
 async def _read_log(logs: Logs, request: LogRequest) -> AsyncGenerator[bytes]:

@@ -194,7 +194,7 @@ class Peer:
         async with trio.open_nursery() as nursery:
             self._network, self._blob_fetcher, self._nursery = network, blob_fetcher, nursery
             self._runner, self._launcher = runner, launcher
-            self._blob_watcher = BlobWatcher(blob_fetcher.estimate_missing_bytes, self.deliver)
+            self._blob_watcher = BlobWatcher(blob_fetcher.estimate_transfer, self.deliver)
             draining = bool(self._store.get_metadata(DRAIN_KEY))
             self._execute(
                 self.replica.start(self.now(), network.addresses(), self._record_boot_time(), draining=draining)
@@ -297,7 +297,9 @@ class Peer:
             case StartWorkflow():
                 self._nursery.start_soon(self._launcher.launch, effect)
             case FetchBlobs():
-                self._blob_fetcher.prefetch(effect.blobs, effect.sources, effect.member)
+                self._blob_fetcher.prefetch(
+                    effect.blobs, effect.sources, effect.member, effect.upstream, is_backup=effect.is_backup
+                )
             case KeepPlan():
                 self._blob_fetcher.keep_plan(effect.compressed)
             case WatchBlob():

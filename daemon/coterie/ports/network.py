@@ -88,6 +88,10 @@ class Network(Protocol):
         """Return the peers that have an open connection. This peer is never among them."""
         ...
 
+    def get_rtt_s(self, peer: PeerId) -> float | None:
+        """Return the shortest round-trip time of the best connection to `peer`, or None if it is unknown."""
+        ...
+
     def broadcast(self, data: bytes) -> None:
         """Publish by gossip without blocking. If the queue is full, the oldest message is dropped and counted."""
         ...

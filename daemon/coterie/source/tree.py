@@ -39,7 +39,7 @@ def pack_for_run(
 
     `workflows` has the texts of the run's workflows. Content that git has is normally stored only in the git pack. If
     `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
-    form that older releases read. `value_files` and the default files of secrets and variables are included only as
+    form that release 0.1.0 reads. `value_files` and the default files of secrets and variables are included only as
     they were committed. Raise UserError on failure.
     """
     required = find_requirements(root, workflows)

@@ -5,8 +5,8 @@ from typing import Final
 
 from coterie_protocols.names import Cid, PeerId
 
-LARGE_INPUT_BYTES: Final = 32 * 1024**2
-"""The size from which a download affects placement. A smaller one is faster than waiting for another machine."""
+LARGE_INPUT_BYTES: Final = 1024**2
+"""The size from which a download can affect placement, and is worth sharing among the members that need it."""
 LARGE_INPUTS_MAX: Final = 32
 PASSED_OVER_MAX: Final = 3
 PASSED_OVER_REASON_CHARS_MAX: Final = 160

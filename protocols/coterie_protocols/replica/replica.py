@@ -85,7 +85,6 @@ from coterie_protocols.scheduling.workflow_starter import TRIGGER_AGE_MS_MAX, Wo
 from coterie_protocols.stimuli import (
     AddressesChanged,
     ApprovalDecided,
-    BlobAvailable,
     DeadlineReached,
     DiskQuotaChanged,
     DrainRequested,
@@ -110,6 +109,7 @@ from coterie_protocols.stimuli import (
     Stimulus,
     SuccessorChosen,
     TaskEnded,
+    TransferEstimated,
     TransitionsObserved,
     TriggerFilteredOut,
     VotersChosen,
@@ -196,7 +196,7 @@ class Replica:
         )
         self._revoked_joins = RevokedJoins(self.me, self.clock, self.state, self.presence, self._event_log)
         self._name_publisher = NamePublisher(self.me, settings.name, self.state, self.presence)
-        blob_copies = BlobReplication(self.me, self.state, self.presence)
+        blob_copies = BlobReplication(self.scheduler.candidates)
         self._decisions = Decisions(blob_copies, self.scheduler, self.starter, self._event_log)
         self._head_merger = HeadMerger(self.me, self.clock, self.state, self.presence)
         self._prober = Prober(key, coterie, self.presence, rng)
@@ -392,8 +392,8 @@ class Replica:
                 self.scheduler.change_offer(stimulus)
                 self.announcer.set_offer(sorted(stimulus.labels), stimulus.slots, stimulus.policy)
                 reaction.effects.append(ViewChanged(None))
-            case BlobAvailable():
-                self.scheduler.open_tasks.mark_available(stimulus.blob)
+            case TransferEstimated():
+                self.scheduler.open_tasks.record_estimate(stimulus, now.monotonic)
             case MachineMeasured():
                 self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():

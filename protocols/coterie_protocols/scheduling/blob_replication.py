@@ -3,56 +3,104 @@
 import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Done, Register, Submit, get_referenced_blobs
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.presence import Presence
+from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.assignment import rank
+from coterie_protocols.scheduling.candidates import Candidates
+from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import compute_run_id
-from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.sync.messages import DISK
+
+UPSTREAM_MAX: Final = 8
+
+
+def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId], list[PeerId]]:
+    """Return the online workers that could run a job of `run`, and the other ones. The submitter is in neither list.
+
+    All members order them in the same way, so two members that wait for earlier ones never wait for each other.
+    """
+    assert run.submission is not None, "only submitted runs have a source tree"
+    submitter, authority = run.submission.header.author, candidates.state.authority
+    jobs = {frozenset(map(str.lower, spec.labels)): spec for spec in run.specs.values() if get_gate(spec) is None}
+    facts = {labels: candidates.get_task_facts(run, spec) for labels, spec in jobs.items()}
+
+    def could_run(peer: PeerId) -> bool:
+        if not candidates.get_slots(peer) or candidates.get_reached_limits(peer, submitter, DISK):
+            return False
+        return any(
+            candidates.offers(peer, labels) and not candidates.get_policy_rejection(peer, facts[labels])
+            for labels in jobs
+        )
+
+    online = (peer for peer in authority.members if peer == candidates.me or candidates.presence.is_alive(peer))
+    workers = [peer for peer in online if peer != submitter and authority.has_role(peer, "work")]
+    ranking = rank(hashlib.sha256(run.id.encode()).digest(), workers)
+    runners = ranking if is_for_workers(run) else list(filter(could_run, ranking))
+    return runners, [peer for peer in ranking if peer not in runners]
 
 
 @dataclass(frozen=True, slots=True)
 class BlobReplication:
-    """The replication policy of the local peer `me`."""
+    """The replication policy of the local peer."""
 
-    me: PeerId
-    state: State
-    presence: Presence
+    candidates: Candidates
 
     def plan_fetches(self, event: Event, *, old: bool = False) -> Iterator[FetchBlobs]:
         """Yield the blob fetches that another member's event requires.
 
-        A peer with the `work` role replicates the plans and source trees of unfinished runs and registered workflows,
-        because it may have to execute them. If `old` is set, only the run's submitter replicates the results.
+        A peer with the `work` role replicates the plans of unfinished runs, and every peer the registered workflows. If
+        `old` is set, only the run's submitter replicates the results.
 
         A copy counts against the disk quota of the member that submitted the run or registered the workflow. The
         results of our own runs count against the member that produced them instead, because no quota applies to the
         local peer and results can have any size.
         """
-        author, authority = event.header.author, self.state.authority
+        me, state = self.candidates.me, self.candidates.state
+        author, authority = event.header.author, state.authority
         for index, op in enumerate(event.ops):
             blobs: tuple[Cid, ...] = ()
             member = author
             if isinstance(op, Submit):
-                run = self.state.run(compute_run_id(event.cid, index))
-                is_open = run is not None and run.get_status(authority) in ("queued", "running")
-                blobs = get_referenced_blobs(op) if is_open and authority.has_role(self.me, "work") else ()
+                run = state.run(compute_run_id(event.cid, index))
+                if (
+                    run is not None
+                    and run.get_status(authority) in ("queued", "running")
+                    and authority.has_role(me, "work")
+                ):
+                    yield FetchBlobs((op.plan,), (author,), author)
+                    yield from self._plan_source_fetch(run, op, author)
             elif isinstance(op, Register) and not op.shared:  # a shared workflow is registered again by its next owner
-                registration = self.state.registrations.get(op.name)
+                registration = state.registrations.get(op.name)
                 is_current = registration is not None and registration.header.cid == event.cid
                 blobs = get_referenced_blobs(op) if is_current else ()
             elif isinstance(op, Done) and authority.had_role(event.header, "work"):
-                run = self.state.run(op.run)
+                run = state.run(op.run)
                 if run is not None and run.submission is not None:
                     submitter = run.submission.header.author
                     blobs = self._select_result_blobs(event, op, submitter, old=old)
-                    member = author if submitter == self.me else submitter
+                    member = author if submitter == me else submitter
             if blobs:
                 yield FetchBlobs(blobs, (author,), member)
+
+    def _plan_source_fetch(self, run: Run, op: Submit, submitter: PeerId) -> Iterator[FetchBlobs]:
+        """Fetch the source tree if this peer could run a job, and otherwise only if no other member stores it."""
+        if op.source is None:
+            return
+        me, (runners, others) = self.candidates.me, rank_source_fetchers(self.candidates, run)
+        ranking = [*runners, *others]
+        upstream = tuple(ranking[: ranking.index(me)][:UPSTREAM_MAX]) if me in ranking else ()
+        if me in others:
+            yield FetchBlobs((op.source,), (submitter,), submitter, upstream, is_backup=True)
+        else:
+            is_large = any(item.blob == op.source for item in op.large_inputs)
+            yield FetchBlobs((op.source,), (submitter,), submitter, upstream if is_large else ())
 
     def _select_result_blobs(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
         """Select the blobs of a result that this peer replicates.
@@ -60,17 +108,17 @@ class BlobReplication:
         The run's submitter replicates the log, steps and artifacts. If the submitter is offline or produced these blobs
         itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
         """
+        me, authority = self.candidates.me, self.candidates.state.authority
         if old:
-            return get_referenced_blobs(op) if submitter == self.me else ()
-        authority = self.state.authority
+            return get_referenced_blobs(op) if submitter == me else ()
         blobs, caches = get_referenced_blobs(op), tuple(cache.blob for cache in op.caches)
-        if submitter == self.me and not caches:
+        if submitter == me and not caches:
             return blobs
-        online = {peer for peer in authority.members if peer == self.me or self.presence.is_alive(peer)}
+        online = {peer for peer in authority.members if peer == me or self.candidates.presence.is_alive(peer)}
         workers = [peer for peer in online - {event.header.author} if authority.has_role(peer, "work")]
-        is_nearest = rank(hashlib.sha256(event.cid.encode()).digest(), workers)[:1] == [self.me]
+        is_nearest = rank(hashlib.sha256(event.cid.encode()).digest(), workers)[:1] == [me]
         needs_substitute = submitter not in online or submitter == event.header.author
         return (
-            *(blobs if submitter == self.me or (is_nearest and needs_substitute) else ()),
+            *(blobs if submitter == me or (is_nearest and needs_substitute) else ()),
             *(caches if is_nearest else ()),
         )

@@ -11,6 +11,7 @@ from typing import Final
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Cache, Done
 from coterie_protocols.encoding import Cid, encode_link
+from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 
 CACHES_MAX: Final = 1_000
@@ -89,6 +90,10 @@ class CacheIndex:
     def list_with_tasks(self, authority: Authority) -> list[tuple[Cache, str]]:
         """Return the restorable caches, newest first, each with the id of the task that saved it."""
         return [(cache, self._tasks[cache]) for cache in self.get_restorable(authority)]
+
+    def find_author(self, blob: Cid) -> PeerId | None:
+        """Return a member that has saved a blob as a cache."""
+        return next((header.author for header, cache in reversed(self._saved.values()) if cache.blob == blob), None)
 
     def get_events(self, authority: Authority) -> set[Cid]:
         """Return the events that saved the restorable caches."""

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
@@ -25,11 +24,9 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.scheduling.transfer_delays import compute_transfer_delay
 from coterie_protocols.scheduling.workers import LocalWorkers, Tags, accepts_tags, get_worker_tags, is_singleton_task
 from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, RUNNING, MemberUsage
-
-DOWNLOAD_DELAY_S_MAX: Final = 5.0
-"""The longest additional delay of a claim because this machine would have to download a large input."""
 
 
 @dataclass(slots=True)
@@ -76,10 +73,11 @@ class Candidates:
 
         delay = stagger * count_free(preferred)
         if open_task.missing_blobs:
-            # Which members have the blobs is unknown, so all others get their turn first.
-            others = (peer for peer in self.get_ranking(open_task) if peer != self.me)
-            if other_count := count_free(peer for peer in others if self._is_eligible(peer, open_task)):
-                delay += min(stagger * (other_count + 1), DOWNLOAD_DELAY_S_MAX)
+            runners = (peer for peer in self.get_ranking(open_task) if peer != self.me and self.get_slots(peer))
+            if others := [peer for peer in runners if self._is_eligible(peer, open_task)]:
+                free_count = count_free(others)
+                turn_s = stagger * (free_count + 1) if free_count else 0.0
+                delay = compute_transfer_delay(open_task.missing_blobs.values(), delay, turn_s, others)
         return delay
 
     def find_nearer_rivals(self, run: Run, claim: ClaimRecord) -> set[PeerId]:

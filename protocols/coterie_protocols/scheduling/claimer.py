@@ -26,6 +26,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.scheduling.task import TaskView
 from coterie_protocols.scheduling.task_results import PredeterminedResults
+from coterie_protocols.scheduling.transfer_delays import MissingInput
 from coterie_protocols.scheduling.workers import (
     Tags,
     WorkerTaskQueues,
@@ -107,14 +108,15 @@ class Claimer:
             return
         open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
         if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
-            self._watch_large_inputs(open_task, run.submission.op)
+            self._watch_large_inputs(open_task, run.submission.op, run.submission.header.author)
         self.open_tasks.add(open_task)
 
-    def _watch_large_inputs(self, open_task: OpenTask, op: Submit) -> None:
+    def _watch_large_inputs(self, open_task: OpenTask, op: Submit, submitter: PeerId) -> None:
         open_task.large_inputs = tuple(item for item in op.large_inputs if item.task in ("", open_task.key[1]))
         for item in open_task.large_inputs:
-            open_task.missing_blobs.add(item.blob)
-            self._blob_watches[item.blob] = WatchBlob(item.blob, item.size_bytes)
+            holder = (self.candidates.state.find_cache_author(item.blob) if item.task else None) or submitter
+            open_task.missing_blobs[item.blob] = MissingInput(holder)
+            self._blob_watches[item.blob] = WatchBlob(item.blob, item.size_bytes, holder)
 
     def take_blob_watches(self) -> list[WatchBlob]:
         """Return the effects for the large inputs of the tasks that have opened since the previous call."""

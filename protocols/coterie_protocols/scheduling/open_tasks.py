@@ -15,6 +15,8 @@ from coterie_protocols.priority_queue import QUEUE_MAX, WorkflowPriorityQueue
 from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.assignment import compute_claim_order
 from coterie_protocols.scheduling.settings import MemberLimits
+from coterie_protocols.scheduling.transfer_delays import MissingInput
+from coterie_protocols.stimuli import TransferEstimated
 from coterie_protocols.sync.messages import QUEUED, MemberUsage
 
 TaskKey = tuple[RunId, str]
@@ -52,7 +54,7 @@ class OpenTask:
     The flag steers peers that have a free slot to different tasks.
     """
     large_inputs: tuple[LargeInput, ...] = ()
-    missing_blobs: set[Cid] = field(default_factory=set[Cid])
+    missing_blobs: dict[Cid, MissingInput] = field(default_factory=dict[Cid, MissingInput])
     """The large inputs that the shell has not reported as available."""
     requests_resources: bool = field(init=False)
 
@@ -130,10 +132,13 @@ class OpenTasks:
             if not overflow:
                 del self._overflow[member]
 
-    def mark_available(self, blob: Cid) -> None:
-        """Record that a blob no longer requires a large download."""
+    def record_estimate(self, estimate: TransferEstimated, now: float) -> None:
+        """Record how long the tasks that read a blob would have to wait for it."""
         for open_task in self._open_tasks.values():
-            open_task.missing_blobs.discard(blob)
+            missing = open_task.missing_blobs.pop(estimate.blob, None)
+            if missing is not None and estimate.remaining_s:
+                delay_s = estimate.remaining_s + (max(0.0, now - open_task.opens_at) if estimate.is_running else 0.0)
+                open_task.missing_blobs[estimate.blob] = MissingInput(missing.holder, delay_s, estimate.is_running)
 
     def get_reached_limits(self) -> tuple[MemberUsage, ...]:
         """Return the usage of the members that have reached their queue limit on this machine."""

@@ -580,6 +580,10 @@ class State:
         """Return `caches`, each with the id of the task that saved it."""
         return self._caches.list_with_tasks(self.authority)
 
+    def find_cache_author(self, blob: Cid) -> PeerId | None:
+        """Return a member that has saved a blob as a cache."""
+        return self._caches.find_author(blob)
+
     def digest(self) -> str:
         """Return the hex SHA-256 hash of the members, runs and registrations.
 

@@ -30,6 +30,13 @@ class ChunkListRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class AwaitRequest:
+    """A request to wait until the server has stored a blob. It fails unless the server has it or is downloading it."""
+
+    blob: Cid
+
+
+@dataclass(frozen=True, slots=True)
 class RangesRequest:
     """A request for the concatenated `ranges` of a blob, each an offset and a length."""
 
@@ -48,7 +55,7 @@ class LogRequest:
     follow: bool
 
 
-Request = BlobRequest | ChunkListRequest | RangesRequest | LogRequest
+Request = BlobRequest | ChunkListRequest | AwaitRequest | RangesRequest | LogRequest
 
 
 def encode_request(request: Request) -> bytes:
@@ -60,6 +67,8 @@ def encode_request(request: Request) -> bytes:
             return encode({"kind": "blob", "cid": request.blob, **offset_field, **length_field})
         case ChunkListRequest():
             return encode({"kind": "chunks", "cid": request.blob})
+        case AwaitRequest():
+            return encode({"kind": "await", "cid": request.blob})
         case RangesRequest():
             ranges = [{"offset": offset, "length": length} for offset, length in request.ranges]
             return encode({"kind": "ranges", "cid": request.blob, "ranges": ranges})
@@ -86,6 +95,8 @@ def decode_request_untrusted(data: bytes) -> Request:
             return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset, length)
         case "chunks":
             return ChunkListRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
+        case "await":
+            return AwaitRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
         case "ranges":
             ranges = fields.items("ranges", RANGES_MAX, _parse_range)
             return RangesRequest(blob_cid_from_text_untrusted(fields.raw("cid")), ranges)

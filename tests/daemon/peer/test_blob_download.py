@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from coterie.peer import blob_download
 from coterie.peer.blob_download import HEAD_BYTES
@@ -24,7 +25,13 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater
 from coterie_protocols.formats.chunk_list import decode_chunk_list_untrusted, encode_chunk_list
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import BlobRequest, ChunkListRequest, decode_request_untrusted, encode_request
+from coterie_protocols.sync.requests import (
+    AwaitRequest,
+    BlobRequest,
+    ChunkListRequest,
+    decode_request_untrusted,
+    encode_request,
+)
 from protocols.builders import key
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas
 from support.peer_harness import FakeNetwork
@@ -59,10 +66,12 @@ class Member:
         self._serve = create_fetch_handler(self.blobs, MemoryFiles(), source_chunks=StoredSourceChunks(self.blobs))
         self.sent_bytes, self.bytes_max = 0, 2**30
         self.is_old_release = False
+        self.awaited: list[Cid] = []
         self.alter: Callable[[object, bytes], bytes] = lambda request, data: data
 
     async def respond(self, data: bytes) -> AsyncGenerator[bytes]:
         request = decode_request_untrusted(data)
+        self.awaited += [request.blob] if isinstance(request, AwaitRequest) else []
         if self.is_old_release:
             if not isinstance(request, BlobRequest):
                 raise Unreachable("unknown kind")
@@ -225,3 +234,25 @@ async def test_missing_bytes_exclude_the_stored_chunks(harness: Harness) -> None
     assert estimates[:2] == [None, None]  # during the head and the chunk list
     assert estimates[2] == pytest.approx(sent_bytes - HEAD_BYTES, abs=len(NEW) / 200)
     assert harness.fetcher.estimate_missing_bytes(cid) == 0
+
+
+@pytest.mark.parametrize("is_warm", [False, True])
+async def test_nearby_member_is_awaited_only_for_a_large_download(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, is_warm: bool
+) -> None:
+    monkeypatch.setattr(harness.network, "get_rtt_s", {FIRST: 0.1, SECOND: 0.001}.get)
+    harness.restart()
+    if is_warm:
+        await harness.fetch(OLD)
+    cid = harness.first.blobs.put(NEW)
+    harness.fetcher.prefetch((cid,), (FIRST,), upstream=(SECOND,))
+    harness.first.sent_bytes = harness.second.sent_bytes = 0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.fetcher.require, (cid,), (FIRST,))
+        while not is_warm and SECOND not in harness.network.fetches:  # noqa: ASYNC110 - the fake has no event
+            await trio.sleep(0.01)
+        if not is_warm:
+            harness.second.blobs.put(NEW)
+    assert harness.first.sent_bytes < len(NEW) / 5
+    assert harness.second.sent_bytes >= (0 if is_warm else len(NEW))
+    assert (cid in harness.second.awaited) != is_warm

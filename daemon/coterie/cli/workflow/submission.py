@@ -118,7 +118,9 @@ def build_submission(
     is_locked = has_action_lock(root) and uses_actions((workflow.text,))
     if (is_locked or needs_source(workflow.plan, called.values())) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
-        request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)
+        request["source"] = upload_tree(
+            client, root, print_message, workflow.text, value_files, is_long_lived=for_registration
+        )
     return request
 
 

@@ -27,6 +27,7 @@ async def wait_for_copy(run: Run, replica: Replica, blobs: Blobs, network: Netwo
     sizes = {cid: blobs.get_size(cid) for cid in get_referenced_blobs(run.submission.op) if blobs.has(cid)}
     workers = [peer for peer in replica.members.find_with_role("work") if peer != replica.me]
     online = [peer for peer in workers if replica.members.is_online(peer) and peer in network.connected()]
+    polled = [peer for peer in dict.fromkeys((*replica.capacity.list_source_fetchers(run), *online)) if peer in online]
     is_needed = bool(workers and sizes) and not replica.runs.has_ended(run)
     holders: list[PeerId] = []
 
@@ -40,7 +41,7 @@ async def wait_for_copy(run: Run, replica: Replica, blobs: Blobs, network: Netwo
 
     with trio.move_on_after(WAIT_S):
         async with trio.open_nursery() as nursery:
-            for peer in online[:POLLED_MEMBERS_MAX] if is_needed else ():
+            for peer in polled[:POLLED_MEMBERS_MAX] if is_needed else ():
                 nursery.start_soon(poll, peer, nursery.cancel_scope)
     return CopiesView(
         is_needed=is_needed and not holders,

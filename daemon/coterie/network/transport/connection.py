@@ -7,6 +7,7 @@ data.
 """
 
 import socket
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from math import inf
@@ -27,11 +28,13 @@ if TYPE_CHECKING:
 
     from coterie.network.addresses import Multiaddr
 
-KEEPALIVE_IDLE_S: Final = 4
-"""The idle time before the kernel sends a keepalive probe."""
-KEEPALIVE_INTERVAL_S: Final = 2
+KEEPALIVE_IDLE_S: Final = 5
+"""The idle time before the kernel sends a keepalive probe. Three probes fit into the user timeout."""
+KEEPALIVE_INTERVAL_S: Final = 1
 USER_TIMEOUT_MS: Final = 8_000
 """The TCP user timeout. It tolerates a few consecutive lost packets on a slow link."""
+_TCP_MIN_RTT: Final = slice(148, 152)
+"""The position of `tcpi_min_rtt` in `struct tcp_info` (linux/tcp.h). It is in microseconds."""
 
 READ_BYTES: Final = 64 * 1024
 RENEWAL_FRACTION: Final = 0.35
@@ -47,6 +50,11 @@ class TransportConnection(Protocol):
     @property
     def rtt_s(self) -> float:
         """The smoothed round-trip time of pings, or 0 before the first response."""
+        ...
+
+    @property
+    def rtt_s_min(self) -> float | None:
+        """The shortest round-trip time, which queues and busy daemons do not inflate. None if it is unknown."""
         ...
 
     @property
@@ -97,6 +105,15 @@ def get_peer_address(stream: trio.SocketStream) -> tuple[str, int] | None:
     except OSError:
         return None
     return host.partition("%")[0], port
+
+
+def read_tcp_rtt_s_min(muxed: "IMuxedConn") -> float | None:
+    """Return the shortest round-trip time that the kernel has seen on a connection's socket, if it has an open one."""
+    for layer in iter_layers(muxed):
+        if isinstance(layer, trio.SocketStream) and layer.socket.fileno() >= 0:
+            info = layer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_MIN_RTT.stop)
+            return int.from_bytes(info[_TCP_MIN_RTT], sys.byteorder) / 1e6 or None
+    return None
 
 
 def patch_remote_addresses() -> None:

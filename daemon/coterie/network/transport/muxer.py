@@ -11,7 +11,7 @@ from libp2p.io.trio import TrioTCPStream
 from libp2p.stream_muxer.yamux import yamux
 
 from coterie.network.messaging.framing import WRITE_BYTES
-from coterie.network.transport.connection import iter_layers
+from coterie.network.transport.connection import iter_layers, read_tcp_rtt_s_min
 from coterie.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
 from coterie.network.transport.websocket import WebSocket
 from coterie.network.transport.window_growth import BASE_WINDOW_BYTES, WindowGrowth
@@ -114,6 +114,11 @@ class YamuxConnection:
     @property
     def rtt_s(self) -> float:
         return float(self._muxed.rtt())
+
+    @property
+    def rtt_s_min(self) -> float | None:
+        is_direct = self.host and self._websocket is None  # otherwise the socket may end at a proxy
+        return (read_tcp_rtt_s_min(self._muxed) if is_direct else None) or self.rtt_s or None
 
     def abort(self) -> None:
         """Stop all reads and writes. py-libp2p then tears down the layers above."""

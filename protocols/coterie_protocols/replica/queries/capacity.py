@@ -7,6 +7,7 @@ from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy, TaskFacts
 from coterie_protocols.resources import MachineStatus, Resources
+from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -97,3 +98,8 @@ class CapacityQueries:
     def get_ineligibility_reason(self, run: RunId) -> str | None:
         """Return why this peer leaves a run to other members, or None if it does not."""
         return self._scheduler.claimer.ineligible.get(run)
+
+    def list_source_fetchers(self, run: Run) -> list[PeerId]:
+        """Return the online members that may fetch a run's source tree, the most likely first."""
+        runners, others = rank_source_fetchers(self._scheduler.candidates, run)
+        return [*runners, *others]

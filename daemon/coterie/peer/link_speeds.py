@@ -1,0 +1,64 @@
+"""Estimates how fast each member can send to this machine, to choose sources and to predict transfer times."""
+
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+import trio
+
+from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.identity import PeerId
+
+LOCAL_RTT_S_MAX: Final = 0.01
+LOCAL_BYTES_PER_S: Final = 64 * 1024**2
+"""The assumed speed of a local network."""
+BYTES_PER_ROUND_TRIP: Final = 64 * 1024
+"""Determines the assumed speed of other links: 13 Mbit/s at 40 ms."""
+UNKNOWN_RTT_S: Final = 0.05
+MEASUREMENT_AGE_S_MAX: Final = 3600.0
+MEASUREMENTS_MAX: Final = 256
+NEARER_FACTOR: Final = 2.0
+"""Smaller differences between two speeds may be noise."""
+
+
+class _Measurement(NamedTuple):
+    bytes_per_s: float
+    measured_at: float
+    assumed_bytes_per_s: float
+    """The speed that the round-trip time suggested. If that changes much, a machine has moved to another network."""
+
+
+class LinkSpeeds:
+    """The speed of recent downloads from each member or, without any, a guess from the round-trip time."""
+
+    def __init__(self, get_rtt_s: Callable[[PeerId], float | None]) -> None:
+        self._get_rtt_s = get_rtt_s
+        self._measurements = BoundedCache[PeerId, _Measurement](MEASUREMENTS_MAX)
+
+    def record(self, peer: PeerId, bytes_per_s: float) -> None:
+        """Record the speed of part of a download."""
+        average = (bytes_per_s + (self._get_measured(peer) or bytes_per_s)) / 2
+        self._measurements.put(peer, _Measurement(average, trio.current_time(), self._assume(peer)))
+
+    def estimate(self, peer: PeerId) -> float:
+        """Return the expected speed in bytes per second."""
+        return self._get_measured(peer) or self._assume(peer)
+
+    def find_nearer(self, peers: Iterable[PeerId], than: PeerId) -> list[PeerId]:
+        """Return the peers that are much faster than `than`, fastest first."""
+        speed_min = NEARER_FACTOR * self.estimate(than)
+        return sorted((peer for peer in peers if self.estimate(peer) >= speed_min), key=self.estimate, reverse=True)
+
+    def is_local(self, peer: PeerId) -> bool:
+        """Return whether a peer is about as fast as a local network."""
+        return NEARER_FACTOR * self.estimate(peer) >= LOCAL_BYTES_PER_S
+
+    def _assume(self, peer: PeerId) -> float:
+        rtt_s = self._get_rtt_s(peer) or UNKNOWN_RTT_S
+        return LOCAL_BYTES_PER_S if rtt_s <= LOCAL_RTT_S_MAX else BYTES_PER_ROUND_TRIP / rtt_s
+
+    def _get_measured(self, peer: PeerId) -> float | None:
+        entry = self._measurements.get(peer)
+        if entry is None or trio.current_time() - entry.measured_at > MEASUREMENT_AGE_S_MAX:
+            return None
+        is_same_path = 1 / NEARER_FACTOR < self._assume(peer) / entry.assumed_bytes_per_s < NEARER_FACTOR
+        return entry.bytes_per_s if is_same_path else None

@@ -1,0 +1,101 @@
+"""Tests that a source tree crosses a slow link once, and that jobs go where they can start first."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from math import inf
+
+import pytest
+
+from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.clock.placement import LargeInput
+from simulation.faults import Crash, Fault, Slow
+from simulation.runner import Work
+from simulation.swarm import Member, Swarm, SwarmSettings
+from simulation.workloads import independent_submit
+
+START_S = 20.0
+TREE = bytes(4 * 1024**2)
+COPY_S = 20.0
+"""The time for one copy of the tree over a slow link."""
+SERVER = frozenset({"server"})
+
+
+def slow_link(machine: str) -> Slow:
+    return Slow(machine, 0.02, 0.0, inf, bytes_per_s=len(TREE) / COPY_S)
+
+
+def simulate(
+    members: Sequence[Member],
+    faults: Sequence[Fault],
+    jobs: int = 1,
+    labels: tuple[str, ...] = (),
+    job_s: float = 1.0,
+    *,
+    is_cache: bool = False,
+) -> Swarm:
+    """Submit jobs that read a large blob of the founder, and run until each has been started exactly once."""
+    swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=job_s, sigma=0.0, longest_s=job_s)), members, faults)
+
+    async def scenario(swarm: Swarm) -> None:
+        blob, tasks = swarm.blob("founder", TREE), tuple(TaskSpec(f"j{n}", f"j{n}", (), labels) for n in range(jobs))
+        op = replace(independent_submit(swarm.blob("founder"), 1), tasks=tasks, source=None if is_cache else blob)
+        await swarm.until(START_S)
+        swarm.submit("founder", replace(op, large_inputs=(LargeInput(blob, len(TREE)),)))
+        while len(swarm.journal.attempts) < jobs and swarm.medium.now() < 200:
+            await swarm.until(swarm.medium.now() + 1)
+        await swarm.until(swarm.medium.now() + 3)
+
+    swarm.run(scenario)
+    assert Counter(attempt.task for attempt in swarm.journal.attempts) == {f"j{n}": 1 for n in range(jobs)}
+    return swarm
+
+
+def count_copies(swarm: Swarm, *, sender: str = "", receiver: str = "") -> float:
+    served = swarm.medium.served_bytes.items()
+    return sum(size for names, size in served if names[0] == sender or names[1] == receiver) / len(TREE)
+
+
+def list_starts(swarm: Swarm) -> list[tuple[str, float]]:
+    return [(attempt.machine, attempt.started_s - START_S) for attempt in swarm.journal.attempts]
+
+
+def test_tree_is_uploaded_once_and_only_to_machines_that_could_run_a_job() -> None:
+    servers = [Member(name, labels=SERVER, slots=1) for name in ("a", "b", "c")]
+    members = [Member("founder", slots=0), Member("idle", slots=0, labels=SERVER), Member("other"), *servers]
+    swarm = simulate(members, [slow_link("founder")], jobs=3, labels=("server",), job_s=10.0)
+    assert count_copies(swarm, sender="founder") < 1.05
+    assert count_copies(swarm, receiver="idle") + count_copies(swarm, receiver="other") < 0.01
+    assert {machine for machine, _ in list_starts(swarm)} == {"a", "b", "c"}
+    assert max(waited_s for _, waited_s in list_starts(swarm)) < COPY_S + 4
+
+
+@pytest.mark.parametrize("crash_s", [5.0, START_S + 5], ids=["offline before", "fails during its download"])
+def test_run_survives_its_submitter_while_the_only_candidate_is_away(crash_s: float) -> None:
+    members = [Member("founder", slots=0), Member("server", labels=SERVER), Member("a", slots=0), Member("b", slots=0)]
+    submitter_leaves_s = START_S + 2 * COPY_S + 10
+    crashes = [Crash("server", crash_s, submitter_leaves_s), Crash("founder", submitter_leaves_s, 1000.0)]
+    swarm = simulate(members, [slow_link("founder"), *crashes], labels=("server",))
+    assert list_starts(swarm)[0][1] > submitter_leaves_s - START_S
+    assert count_copies(swarm, sender="founder") < 1.3
+
+
+def test_nearby_machine_does_not_wait_for_a_distant_one() -> None:
+    members = [Member("founder", slots=0), *(Member(name, slots=1) for name in ("near", "far1", "far2", "far3"))]
+    [(machine, waited_s)] = list_starts(simulate(members, [slow_link(f"far{number}") for number in (1, 2, 3)]))
+    assert machine == "near"
+    assert waited_s < 3
+
+
+@pytest.mark.parametrize("is_cache", [False, True], ids=["source tree", "cache"])
+def test_short_jobs_wait_for_the_machine_that_has_their_input(is_cache: bool) -> None:
+    members = [Member("founder", slots=2), Member("laptop", slots=4)]
+    swarm = simulate(members, [replace(slow_link("laptop"), extra_s=0.05)], jobs=6, is_cache=is_cache)
+    assert {machine for machine, _ in list_starts(swarm)} == {"founder"}
+
+
+@pytest.mark.parametrize("is_cache", [False, True], ids=["source tree", "cache"])
+def test_distant_machine_takes_a_job_if_the_wait_outlasts_the_transfer(is_cache: bool) -> None:
+    members = [Member("founder", slots=1), Member("laptop", slots=1)]
+    swarm = simulate(members, [slow_link("laptop")], jobs=2, job_s=100.0, is_cache=is_cache)
+    assert dict(list_starts(swarm))["laptop"] < COPY_S + 2
