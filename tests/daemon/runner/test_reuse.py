@@ -234,6 +234,13 @@ async def test_what_a_job_did_prevents_its_reuse(machine: Machine, steps: str, r
     assert reason in await machine.explain(inputs.merged())
 
 
+async def test_the_event_file_is_observed_in_a_sandbox(machine: Machine) -> None:
+    settings = replace(SETTINGS, isolation=IsolationSettings("auto"))
+    for script, obstacle in (("ls -l $GITHUB_EVENT_PATH", ""), ("cat $GITHUB_EVENT_PATH", "it read the event file")):
+        done = await machine.provide(replace(build(f"- run: {script}"), settings=settings))
+        assert done.reuse.obstacle == obstacle
+
+
 @pytest.mark.parametrize(
     ("inputs", "step", "is_blocked", "paths"),
     [
