@@ -37,7 +37,7 @@ export function RunPage({ run: id, job: jobId }) {
   const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(data.jobs, steps) }, [data, steps]);
   const job =
     run?.jobs.find((candidate) => candidate.id === jobId) ??
-    data?.jobs.find((candidate) => candidate.id === jobId || `${candidate.job} (...)` === jobId); // a job that calls a reusable workflow, or a matrix that was not expanded yet
+    data?.jobs.find((candidate) => [jobId, `${jobId} (...)`].includes(candidate.id) || `${candidate.job} (...)` === jobId); // a job that calls a reusable workflow, or one whose placeholder has or has not been expanded
   useTitle(run, job ? getFullName(job) : jobId);
   if (!run) return error ? html`<h1>Run ${shortenRunId(id)}</h1><${ErrorMessage} error=${error} />` : null;
   const pageProps = { run, row, getPeerName, steps, localPeer: IS_REMOTE ? SIGNED_IN_APPROVER : status?.peer };

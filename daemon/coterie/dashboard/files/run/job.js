@@ -3,6 +3,7 @@
 import { useLiveQuery } from "../api.js";
 import { IS_REMOTE } from "../router.js";
 import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
+import { PendingDeployments } from "../deployments.js";
 import { Annotations } from "./annotations.js";
 import { buildShortNames, getFullName } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
@@ -31,6 +32,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
       <div class="content">
         ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} row=${row} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+        ${job.approvers.length ? html`<${PendingDeployments} run=${run} />` : null}
         <${Paused} jobs=${[job]} />
         <${Annotations} run=${run} jobs=${[[job.id, records]]} />
         <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} />
