@@ -141,8 +141,9 @@ async def test_reviewers_are_imported_and_a_move_enables_comment_commands(world:
     repo.environments[0]["protection_rules"][0] |= {"reviewers": reviewers, "prevent_self_review": True}
     plan = await world.migrate("plan")
     (rules,), host = world.service.sharing.list_environments(), world.github.url.removeprefix("http://")
-    assert (rules.approvers, rules.prevent_self_review) == ((f"user:{host}/2/bob", f"team:{host}/acme/ops"), True)
-    assert any("@bob or @acme/ops must sign in" in note for note in plan.notes)
+    assert rules.approvers == (f"user:{host}/2/bob", f"team:{host}/acme/ops", world.harness.replica.me)
+    assert rules.prevent_self_review
+    assert any("this machine can approve its jobs, and so can @bob or @acme/ops" in note for note in plan.notes)
     assert not world.harness.service.list_repositories()[0].comment_commands
     await world.migrate("move", "ci.yml")
     assert world.harness.service.list_repositories()[0].comment_commands

@@ -123,16 +123,25 @@ class Importer:
         imported = ("branch_policy", "required_reviewers") if reviewers else ("branch_policy",)
         replaced = ", ".join(rule for rule in environment["rules"] if rule not in imported)
         branches, tags = ([pattern for kind, pattern in refs if kind == wanted] for wanted in ("branch", "tag"))
-        approvers = reviewers or ((self.sharing.peer.replica.me,) if replaced else ())
+        replica = self.sharing.peer.replica
+        # Reviewers can approve only after someone has set up sign-in, which a migration does not do.
+        approves_here = replica.local.may("work") if reviewers else bool(replaced)
+        approvers = (*reviewers, replica.me) if approves_here else reviewers
         view = EnvironmentView(name, self.repository.name, tuple(branches), tuple(tags), approvers)
         await self.sharing.set_environment(replace(view, prevent_self_review=environment["prevent_self_review"]))
-        approval = f"; an approval {'also' if reviewers else 'on this machine'} replaces {replaced}" if replaced else ""
+        notes = [f"imported the rules of the environment {name}"]
         if reviewers:
-            names = " or ".join(map(name_forge_approver, reviewers))
-            approval = f"; {names} must sign in to approve its jobs (docs/people.md){approval}"
-        if tags and environment["prevent_self_review"]:
-            approval += "; without a webhook, nobody can approve a tag's run, because its pusher is unknown"
-        self.notes.append(f"imported the rules of the environment {name}{approval}; see: coterie environment list")
+            names = f"{' or '.join(map(name_forge_approver, reviewers))} after signing in (docs/sign-in.md)"
+            notes.append(
+                f"this machine can approve its jobs, and so can {names}"
+                if approves_here
+                else f"its jobs can be approved only by {names}"
+            )
+        if replaced:
+            notes.append(f"an approval {'also' if reviewers else 'on this machine'} replaces {replaced}")
+        if environment["prevent_self_review"]:
+            notes.append("nobody can approve a run that they started, and no person one whose pusher is unknown")
+        self.notes.append("; ".join((*notes, "see: coterie environment list")))
 
 
 def _read_environment(host: Host, owner: str, environment: Mapping[str, Any]) -> Mapping[str, Any]:
