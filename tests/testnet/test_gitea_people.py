@@ -8,7 +8,7 @@ import trio
 
 from coterie.forge.people.permissions import is_team_member, parse_person
 from coterie.system.wall_clock import unix_ms
-from support.gitea import serve_gitea
+from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until
 from support.repository_harness import JOBS, RepositoryHarness
 from testnet.test_gitea import WAIT_S_MAX, WORKFLOWS, push
@@ -41,6 +41,7 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
         monkeypatch.setattr(harness.peer, "_wall_ms", unix_ms)
         async with harness.start():
             view = await harness.service.add(f"{gitea.url}/acme/app", "", "", None, comment_commands=True)
+            assert "administrator" not in str(view.warnings)
             api = (await harness.service.subscribe(view.id)).api
             people = {name: parse_person(api.host, gitea.request("GET", "/user", user=name)) for name in gitea.tokens}
             people["impostor"] = replace(people["bob"], id="77")
@@ -70,3 +71,10 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
                 await harness.poll()
                 counts.append(api.requests - before)
             assert counts[0] == counts[1] > 0
+
+            for is_enabled in (False, True):
+                view = await harness.service.add(
+                    f"{gitea.url}/acme/app", "", gitea.tokens["bob"], None, comment_commands=is_enabled
+                )
+                assert ("administrator of the repository" in str(view.warnings)) == is_enabled
+            assert "administrator of the repository" in await comment("/coterie cancel", ADMIN)

@@ -71,10 +71,20 @@ def is_self_review(
 ) -> bool:
     """Return whether an approver started a run, or may have because the forge did not say who pushed."""
     if isinstance(approver, Person):
-        actors = submission.git.actor, get_string_at(submission.payload, "workflow_run", "triggering_actor", "login")
-        if approver.id == submission.git.actor_id or {approver.login.lower(), UNKNOWN_USER} & {*map(str.lower, actors)}:
+        is_actor = approver.id == submission.git.actor_id or approver.login.lower() in _list_actors(submission)
+        if is_actor or has_unknown_actor(submission):
             return True
     return is_initiator(approver, initiators)
+
+
+def has_unknown_actor(submission: Submission) -> bool:
+    """Return whether the forge did not name the person whose event started a run."""
+    return UNKNOWN_USER in _list_actors(submission)
+
+
+def _list_actors(submission: Submission) -> tuple[str, str]:
+    followed = get_string_at(submission.payload, "workflow_run", "triggering_actor", "login")
+    return submission.git.actor.lower(), followed.lower()
 
 
 def _build_failing_step(job: PlannedJob) -> Step:

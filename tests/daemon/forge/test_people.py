@@ -134,6 +134,18 @@ async def test_the_jobs_machine_rejects_a_self_review_that_a_member_let_through(
     assert "requires approval" in (await harness.node.wait_for_status(run, "failure")).jobs[0].reason
 
 
+async def test_the_refusal_for_an_unknown_pusher_names_the_ways_out(world: World) -> None:
+    people, node, bob = world.harness.people, world.harness.node, world.get_person("bob")
+    run = await world.push_deployment("@bob", world.harness.replica.me, pusher=UNKNOWN_USER)
+    assert await people.list_approvable(bob, run), "without the buttons, nobody would see the reason"
+    with pytest.raises(NotAllowed, match="did not say who pushed") as refusal:
+        await people.decide(bob, run)
+    assert "dispatch the workflow" in refusal.value.hint
+    assert f"run `coterie approve {run[:12]}` on a member that is an approver" in refusal.value.hint
+    await node.service.approve(run, None, False, "")
+    await node.wait_for_status(run, "success")
+
+
 async def test_only_writers_rerun_cancel_and_dispatch(world: World) -> None:
     people, service, bob = world.harness.people, world.harness.node.service, world.get_person("bob")
     await world.push_deployment("@bob")

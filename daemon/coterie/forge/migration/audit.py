@@ -13,6 +13,7 @@ from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.hosts import parse_host
 from coterie.forge.migration.state import OWN_PREFIX, MigrationState, build_binding_key, fetch_state
+from coterie.forge.people.permissions import find_command_obstacles
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
@@ -80,6 +81,9 @@ class Auditor:
                 state = await fetch_state(self.poller.sync.starter, subscription, app, BRANCHES_MAX)
                 notes |= {key: "" for key in read_notes(peer, topic) if not key.startswith(MEMBER_PREFIXES)}
                 warnings = [*_list_warnings(state), *(() if app else _check_token(response))]
+                current = peer.replica.coterie.repositories.get(repository.id)  # a move may just have enabled them
+                if current is not None and current.comment_commands.isdecimal():
+                    warnings += await find_command_obstacles(api, repository.full_name)
                 notes |= {str(index): text for index, text in enumerate(warnings)}
             if peer.replica.coterie.repositories.get(repository.id) is not None:
                 await update_notes(peer, topic, notes)

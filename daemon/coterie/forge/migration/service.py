@@ -25,6 +25,7 @@ from coterie.forge.migration.plan import (
     list_staying,
 )
 from coterie.forge.migration.state import MigrationState, fetch_state, require_api
+from coterie.forge.people.permissions import find_command_obstacles
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import OTHERS, get_file_name, write_modes
 from coterie.forge.sync.commands import RepositoryCommands
@@ -129,7 +130,10 @@ class MigrationService:
             return await handover.undo()
         notes = await handover.move()
         if files and await self.commands.enable_comment_commands(state.repository.id):
-            notes.append("people with write access can now comment `/coterie rerun` on pull requests (docs/people.md)")
+            api = require_api(state.workflows.subscription)
+            notes += await find_command_obstacles(api, state.repository.full_name) or [
+                "people with write access can now comment `/coterie rerun` on pull requests (docs/people.md)"
+            ]
         return notes
 
     def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:

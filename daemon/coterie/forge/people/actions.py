@@ -7,17 +7,29 @@ from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.approvals import decide_tasks, list_waiting_gates
 from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import require_capacity
+from coterie.cluster.view_builders import format_run_command
 from coterie.forge.api import GitHubApi
 from coterie.forge.people.permissions import Permission, fetch_permission, is_team_member, resolve_approver
 from coterie.forge.sync.service import RepositoryService
 from coterie.peer.peer import Peer
 from coterie.source.git.repository_names import normalize_repository_name
-from coterie_protocols.clock.ops import RunId, Submit
-from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team
+from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
+from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
-from coterie_protocols.scheduling.approval import SELF_REVIEW_DENIED, is_fork_request, may_decide
+from coterie_protocols.scheduling.approval import SELF_REVIEW_DENIED, Gate, is_fork_request, may_decide
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.environments import is_self_review
+from coterie_protocols.workflow.environments import has_unknown_actor, is_self_review
+
+
+class _UnknownPusher(NotAllowed):
+    """No person can approve these gates, because any of them may have started the run."""
+
+    def __init__(self, run: Run, gates: Sequence[tuple[TaskSpec, Gate]]) -> None:
+        self.tasks = tuple(spec.id for spec, _ in gates)
+        hint = "dispatch the workflow instead; with a webhook, the pushers of later runs are known"
+        if not all(name_forge_approver(entry) for _, gate in gates for entry in gate.approvers):
+            hint = f"run `{format_run_command('approve', run)}` on a member that is an approver, or {hint}"
+        super().__init__(f"the forge did not say who pushed, and {SELF_REVIEW_DENIED}", hint)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,12 +85,14 @@ class PersonActions:
         await decide_tasks(self.peer, run, lambda: tasks, reject, comment, person)
 
     async def list_approvable(self, person: Person, run_id: str) -> tuple[str, ...]:
-        """Return the waiting tasks that `decide` would approve."""
+        """Return the waiting tasks that `decide` would approve, or refuse only because the pusher is unknown."""
         run, access = await self._find_run(person, run_id)
         if not self.peer.replica.runs.get_pending_approvals(run):
             return ()
         try:
             return (await self._select_tasks(person, run, access, None, reject=False))[1]
+        except _UnknownPusher as refusal:  # the person can reject them, and an attempt to approve names the way out
+            return refusal.tasks
         except NotAllowed:
             return ()
 
@@ -169,9 +183,10 @@ class PersonActions:
         if not reject and any(gate.prevents_self_review for _, gate in gates):
             plan = await self.reruns.fetch_plan(run)
             if is_self_review(person, replica.runs.list_all_initiators(run), plan):
-                gates = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
-        if not gates:
-            raise NotAllowed(
-                SELF_REVIEW_DENIED, "ask another approver; if the pusher is unknown, dispatch the workflow"
-            )
+                allowed = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
+                if not allowed and has_unknown_actor(plan):
+                    raise _UnknownPusher(run, gates)
+                if not allowed:
+                    raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")
+                gates = allowed
         return person, tuple(spec.id for spec, _ in gates)

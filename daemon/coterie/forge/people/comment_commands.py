@@ -17,7 +17,7 @@ from coterie.cluster.runs.reruns import NothingToRerun
 from coterie.forge.api import GitHubApi
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.people.comments import CommandComment, list_commands, react, reply
-from coterie.forge.people.permissions import fetch_permission
+from coterie.forge.people.permissions import ADMINISTRATOR_HINT, fetch_permission
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request
 from coterie.forge.repositories.pull_request_events import is_from_fork, parse_commit_id
 from coterie.forge.repositories.pushes import BRANCH
@@ -128,7 +128,7 @@ class _Execution:
             if isinstance(error, TryLater) and peer.now().wall_ms < comment.written_ms + RETRY_MS_MAX:
                 return False
             log.info("a comment command did nothing", comment=comment.id, reason=format_with_hint(error))
-            reason = _describe_failure(error)
+            reason = _describe_failure(error, self.api)
             try:
                 await self._record(())
             except OutdatedTransition:
@@ -224,11 +224,12 @@ class _Execution:
             await self.people.decide(self.comment.person, request.id)
 
 
-def _describe_failure(error: UserError) -> str:
+def _describe_failure(error: UserError, api: GitHubApi) -> str:
     if isinstance(error, _Refused):
         return error.message
     if isinstance(error, ApiError):
-        return "the polling machine's token may not read the permissions of users"
+        hint = "" if api.host.kind == "github" else f"; {ADMINISTRATOR_HINT}"
+        return f"the polling machine's token may not read the permissions of users{hint}"
     return f"the polling machine's log has the reason ({error.code})"
 
 

@@ -13,6 +13,8 @@ from coterie_protocols.errors import NotFound, UserError
 
 Permission = Literal["none", "read", "write"]
 
+ADMINISTRATOR_HINT: Final = "the token's account must be an administrator of the repository"
+"""Gitea and Forgejo tell nobody else about the permissions of other users."""
 _PERMISSIONS: Final[Mapping[str, Permission]] = {"read": "read", "write": "write", "admin": "write", "owner": "write"}
 _APPROVER: Final = re.compile(rf"@({ACCOUNT_NAME})(?:/({ACCOUNT_NAME}))?")
 
@@ -33,7 +35,7 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
         response = await _find(api, f"/repos/{full_name}/collaborators/{person.login}/permission")
     except ApiError as error:
         if api.host.kind != "github" and is_denied(error):
-            error.hint = "the token's account must be an administrator of the repository"
+            error.hint = ADMINISTRATOR_HINT
         raise
     if response is None:
         return "none"
@@ -44,6 +46,16 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
     if api.host.kind == "github" or permission == "write":
         return permission
     return await _fetch_team_permission(api, full_name, person) or permission
+
+
+async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
+    """Return a warning if the token certainly cannot check the authors of comment commands."""
+    if api.host.kind == "github":
+        return []
+    with (await api.get(f"/repos/{full_name}")).read() as repository:
+        is_administrator = (repository.get("permissions") or {}).get("admin", True)
+    advice = "give it that access, replace the token with `--with-token`, or use `--no-comment-commands`"
+    return [] if is_administrator else [f"comment commands do nothing, because {ADMINISTRATOR_HINT}; {advice}"]
 
 
 async def _fetch_team_permission(api: GitHubApi, full_name: str, person: Person) -> Permission | None:
