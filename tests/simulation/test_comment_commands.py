@@ -12,10 +12,12 @@ import pytest
 import trio
 
 from coterie.forge.people import comment_commands
+from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.people import Person
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from simulation.checkers import CheckFailed, require
 from simulation.delivery.daemon import POLL_INTERVAL_S
 from simulation.delivery.forge import URL
@@ -49,6 +51,15 @@ class CommentWorld(World):
             require(sum(not run.invalidation for run in reruns) == 1, machine.name, "not exactly one rerun counts")
             people = {person and person.login for person in map(machine.replica.runs.get_person, reruns)}
             require(people == {"bob"}, machine.name, "a rerun does not name its person")
+            self._check_lookups(machine, next(run for run in reruns if not run.invalidation))
+
+    def _check_lookups(self, machine: Machine, rerun: Run) -> None:
+        """Commit statuses and downloads of artifacts must use the rerun that counts, even if a duplicate is newer."""
+        runs, repositories = machine.replica.runs, machine.replica.coterie.repositories
+        reported = list_commit_runs(find_commit(rerun, runs, repositories), runs, repositories)
+        require(rerun in reported, machine.name, "a duplicate determines the commit's statuses")
+        found = runs.find_for_job(rerun.id, str(to_numeric_id(runs.get_original(rerun).id)))
+        require(found is rerun, machine.name, "a duplicate provides the run's artifacts")
 
 
 def simulate(scene: Scene, seed: int) -> CommentWorld:
