@@ -296,6 +296,7 @@ class DeploymentDocument(TypedDict):
     requested_by: str
     approval: str
     is_trial: bool
+    is_interrupted: NotRequired[bool]
 
 
 class EnvironmentHistoryDocument(TypedDict):

@@ -43,6 +43,7 @@ from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Expr, Submission
 from coterie_protocols.workflow.repository_scope import scope_tasks
 from coterie_protocols.workflow.secret_usage import ScopedValues
+from coterie_protocols.workflow.task_specs import format_environment
 
 SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], Awaitable[tuple[Submission, ScopedValues]]]
 
@@ -299,7 +300,11 @@ class _TaskObserver:
             self._first_reasons.setdefault(outcome.status, f"{job.id}: {outcome.reason}")
         if not self._is_task(job):
             started_ms, reason = self._started_ms.get(job.id, now_ms), truncate_reason(outcome.reason)
-            self.reports.append(JobReport(job.id, outcome.status, started_ms, now_ms, reason, outcome.tolerated))
+            has_deployed = self.records.has_steps(job.id) and job.planned.is_deployment
+            environment = format_environment(job.planned.environment) if has_deployed else ""
+            self.reports.append(
+                JobReport(job.id, outcome.status, started_ms, now_ms, reason, outcome.tolerated, environment)
+            )
 
     def get_reports(self) -> tuple[JobReport, ...]:
         """Return as many job reports as fit in the clock. If there are too many, unsuccessful jobs take priority."""

@@ -281,6 +281,7 @@ def _parse_job_report(value: object) -> JobReport:
         # Never an error: older peers ignore these fields.
         reason=reason[:REASON_CHARS_MAX] if isinstance(reason := fields.raw("reason"), str) else "",
         tolerated=fields.raw("tolerated") is True,
+        environment=name[:REASON_CHARS_MAX] if isinstance(name := fields.raw("environment"), str) else "",
     )
 
 

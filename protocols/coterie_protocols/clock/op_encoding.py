@@ -310,6 +310,7 @@ def _done_to_value(op: Done) -> dict[str, Value]:
             "ended": job.ended_ms,
             **({"reason": job.reason} if job.reason else {}),
             **({"tolerated": True} if job.tolerated else {}),
+            **({"environment": job.environment} if job.environment else {}),
         }
         for job in op.jobs
     ]

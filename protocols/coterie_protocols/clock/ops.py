@@ -201,7 +201,7 @@ class Release:
 class JobReport:
     """The result of one job in a run with the placement `run`. Times are in Unix milliseconds.
 
-    A failure is `tolerated` if the job has `continue-on-error`.
+    A failure is `tolerated` if the job has `continue-on-error`. `environment` is set if the job was a deployment.
     """
 
     id: str
@@ -210,6 +210,7 @@ class JobReport:
     ended_ms: int
     reason: str = ""
     tolerated: bool = False
+    environment: str = ""
 
 
 @dataclass(frozen=True, slots=True)

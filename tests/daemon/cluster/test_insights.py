@@ -1,22 +1,27 @@
 """Tests for flaky tests, deployments and timings, on histories that are written directly into the clock."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
 
+from coterie.cli.render.insights import format_deployments
 from coterie.cluster.overview.insights.flaky_tests import RUNS_COMPARED_MAX
 from coterie.cluster.overview.insights.timings import JobTimes, build_sample
 from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.views import EnvironmentView
 from coterie.store.blobs.file_blobs import FileBlobs
+from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit
 from coterie_protocols.scheduling.approval import Gate
+from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
 from coterie_protocols.scheduling.step_records import FailedTest, JobSteps, JobTests, compute_test_id, encode_steps
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from protocols.builders import EventBuilder, claim, done, expand, key, run_of, spec, submit
+from protocols.builders import EventBuilder, cancel, claim, done, expand, key, release, run_of, spec, submit
 from support.service_harness import ServiceHarness
 
 PLAN = plan_workflow("ci.yml", "on: push\njobs: {t: {runs-on: x, steps: [{run: make}]}}", event="push")
@@ -130,6 +135,56 @@ async def test_the_current_deployment_is_the_last_success(history: History) -> N
     [live] = (await history.overview.list_deployments("a/b")).environments
     assert (live.current.run, live.current.commit.title) == (rollback, "Add 1")
     assert (await history.overview.list_deployments("b")).environments == ()
+
+
+async def test_a_fork_cannot_claim_a_deployment(history: History) -> None:
+    own = history.deploy(1)
+    history.deploy(2, facts=replace(FACTS, untrusted="fork"))
+    [live] = (await history.overview.list_deployments("a/b")).environments
+    assert [item.run for item in live.history] == [own]
+
+
+async def test_a_deployment_whose_machine_was_lost_is_listed_as_interrupted(history: History) -> None:
+    def start(commit: int, **changes: object) -> tuple[RunId, Event]:
+        run = history.submit(commit, tasks=(DEPLOY, spec("other")), **changes)
+        return run, history.events.write(2, claim(run), time_ms=history.now_ms)
+
+    def abandon(run: RunId, claimed: Event) -> RunId:
+        result = replace(done(run, claimed, "failure"), ended_ms=0, reason=f"the daemon was killed; {NOT_RETRIED}")
+        history.events.write(2, result, time_ms=history.now_ms)
+        return run
+
+    good, killed = history.deploy(1), abandon(*start(2))
+    abandon(*start(2, rerun=Rerun(killed, 2, job="other")))  # it only keeps that result
+    vanished, _ = start(3)
+    unstarted, claimed = start(4)
+    history.events.write(2, replace(release(unstarted, claimed), unstarted=True))
+    history.events.write(1, cancel(vanished), cancel(unstarted))
+    start(5)  # still running
+    view = await history.overview.list_deployments("a/b")
+    [live] = view.environments
+    listed = [(item.run, item.status, item.is_interrupted) for item in live.history]
+    assert listed == [(vanished, "cancelled", True), (killed, "failure", True), (good, "success", False)]
+    assert live.current.run == good
+    assert ["may be incomplete" in line for line in format_deployments(asdict(view))] == [False, True, True, False]
+
+
+async def test_jobs_that_run_together_are_deployments_too(tmp_path: Path) -> None:
+    text = """
+on: push
+jobs:
+  build: {runs-on: ubuntu-latest, environment: {name: keys, deployment: false}, steps: [{run: 'true'}]}
+  ship: {runs-on: ubuntu-latest, environment: {name: Live, url: 'https://shop.test/'}, steps: [{run: 'true'}]}
+  never: {if: false, runs-on: ubuntu-latest, environment: skipped, steps: [{run: 'true'}]}
+  denied: {runs-on: ubuntu-latest, environment: closed, steps: [{run: 'true'}]}
+"""
+    node = ServiceHarness(tmp_path, runs_steps=True)
+    async with node.peer_harness.start():
+        node.service.environments.set(EnvironmentView("closed", "", ("other",), (), ()))
+        request = SubmitRequest("ci.yml", text, "push", placement="run", git=RunMetadata(origin="a/b"))
+        await node.wait_for_status((await node.service.submit(request)).run, "failure")
+        [live] = (await OverviewService(node.service).list_deployments("a/b")).environments
+    assert (live.environment, live.current.job, live.current.url) == ("live", "", "https://shop.test/")
 
 
 @pytest.mark.parametrize(

@@ -113,7 +113,8 @@ def format_deployments(document: DeploymentsDocument) -> Iterator[str]:
 
 def _format_deployment(deployment: DeploymentDocument) -> str:
     parts = (
-        f"{shorten_run_id(deployment['run'])} {deployment['job']}: {deployment['status']}",
+        f"{shorten_run_id(deployment['run'])} {deployment['job'] or 'all jobs'}: {deployment['status']}",
+        "interrupted and may be incomplete" if deployment.get("is_interrupted") else "",
         format_age(deployment["ended_at"]),
         f"{deployment['commit']['sha'][:7]} {deployment['ref']}".strip(),
         "with uncommitted changes" if deployment["is_trial"] else "",

@@ -24,12 +24,12 @@ function Environment({ environment, current, history, mayDeploy }) {
     <ul class="items">${deployments.map((item) => html`<li class="item" key="${item.run} ${item.job}">
       <div class="pair">
         <span><${Status} status=${item.status} text=${isCurrent(item) ? "current" : item.status} />${" "}
-          <${Commit} sha=${item.commit.sha} url=${item.commit.url} /> <a href=${buildJobPath(item.run)}><b>${item.commit.title || item.job}</b></a></span>
+          <${Commit} sha=${item.commit.sha} url=${item.commit.url} /> <a href=${buildJobPath(item.run)}><b>${item.commit.title || item.job || item.run.slice(0, 12)}</b></a></span>
         <${RelativeTime} at=${item.ended_at} />
       </div>
-      <p class="inset quiet-text">${[item.job, item.ref, item.is_trial && "with uncommitted changes", item.requested_by && `requested by ${item.requested_by}`, item.approval].filter(Boolean).join(" · ")}</p>
-      ${mayDeploy && item.status === "success" && item !== history[0] ? html`<${Button} onPress=${() => rerun(item.run, { job: item.job })}
-        confirmText="Deploy ${item.commit.sha.slice(0, 7)} to ${environment} again? This reruns the job ${item.job}, and the jobs that depend on it.">Deploy again<//>` : null}
+      <p class="inset quiet-text">${[item.job, item.is_interrupted && "interrupted and may be incomplete", item.ref, item.is_trial && "with uncommitted changes", item.requested_by && `requested by ${item.requested_by}`, item.approval].filter(Boolean).join(" · ")}</p>
+      ${mayDeploy && item.status === "success" && item !== history[0] ? html`<${Button} onPress=${() => rerun(item.run, item.job ? { job: item.job } : {})}
+        confirmText="Deploy ${item.commit.sha.slice(0, 7)} to ${environment} again? This reruns ${item.job ? `the job ${item.job}, and the jobs that depend on it` : "all jobs of the run"}.">Deploy again<//>` : null}
     </li>`)}</ul>
   </article>`;
 }

@@ -274,6 +274,9 @@ class StepRecords:
             )
         )
 
+    def has_steps(self, job: str) -> bool:
+        return job in self._jobs
+
     def record_end(self, job: str, tests: JobTests | None, environment_url: str, *, is_deployment: bool) -> None:
         """Record what a job has besides its steps. Test results share the size limit of summaries."""
         if tests is not None:

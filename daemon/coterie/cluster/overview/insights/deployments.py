@@ -3,12 +3,13 @@
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
 from coterie.cluster.overview.breakages import COMMITS_SHOWN, trace_pushes
 from coterie.cluster.overview.commits import CommitInfo
+from coterie.cluster.overview.insights.deployed_jobs import DeployedJob, list_deployed_jobs, may_have_deployments
 from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.insights.views import (
     DeploymentsView,
@@ -21,30 +22,11 @@ from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import CommitView
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.names import Status
 from coterie_protocols.scheduling.approval import is_fork_request
-from coterie_protocols.scheduling.task import DoneRecord
 
 ENVIRONMENTS_SHOWN: Final = 20
 HISTORY_SHOWN: Final = 10
 PUSHES_INSPECTED_MAX: Final = 200
-_SEVERITIES: Final[tuple[Status, ...]] = ("skipped", "success", "cancelled", "failure")
-
-
-class _Deployment(NamedTuple):
-    """The results of the combinations of one job that ran in one environment."""
-
-    entry: IndexEntry
-    job: str
-    results: Sequence[DoneRecord]
-
-    @property
-    def status(self) -> Status:
-        return max((done.op.status for done in self.results), key=_SEVERITIES.index)
-
-    @property
-    def ended_ms(self) -> int:
-        return max(done.op.ended_ms for done in self.results)
 
 
 async def list_deployments(sources: Sources, repository: str) -> DeploymentsView:
@@ -52,7 +34,7 @@ async def list_deployments(sources: Sources, repository: str) -> DeploymentsView
     found = list((await _find_deployments(sources, repository)).items())[:ENVIRONMENTS_SHOWN]
     views: dict[str, EnvironmentHistoryView] = {}
 
-    async def describe(name: str, deployments: Sequence[_Deployment]) -> None:
+    async def describe(name: str, deployments: Sequence[DeployedJob]) -> None:
         views[name] = await _describe_environment(sources, name, deployments)
 
     async with trio.open_nursery() as nursery:
@@ -98,54 +80,43 @@ def _compare(
     return PendingDeploymentView(name, current, tuple(commits[:COMMITS_SHOWN]), is_complete, is_rollback, url)
 
 
-async def _find_deployments(sources: Sources, repository: str) -> dict[str, list[_Deployment]]:
+async def _find_deployments(sources: Sources, repository: str) -> dict[str, list[DeployedJob]]:
     """Return the deployments by environment, newest first."""
-    found: list[tuple[str, _Deployment]] = []
+    found: list[DeployedJob] = []
     for entry in sources.iter_repository(repository):
         if entry.has_environment is None:  # the run's records have to be loaded
             await trio.lowlevel.checkpoint()
-            entry.has_environment = any(spec.environment for spec in entry.run.specs.values())
+            entry.has_environment = may_have_deployments(entry.run, sources.runs)
         if entry.has_environment:
             await trio.lowlevel.checkpoint()
-            found += _list_run_deployments(sources, entry)
-    by_environment = defaultdict[str, list[_Deployment]](list)
-    for name, deployment in sorted(found, key=lambda item: -item[1].ended_ms):
-        by_environment[name].append(deployment)
+            found += list_deployed_jobs(entry, sources.runs)
+    by_environment = defaultdict[str, list[DeployedJob]](list)
+    for deployment in sorted(found, key=lambda item: -item.ended_ms):
+        by_environment[deployment.environment].append(deployment)
     return by_environment
 
 
-def _list_run_deployments(sources: Sources, entry: IndexEntry) -> list[tuple[str, _Deployment]]:
-    """A job that was skipped, rejected or denied its environment has no step records."""
-    results = defaultdict[tuple[str, str], list[DoneRecord]](list)
-    for spec in entry.run.specs.values():
-        done = sources.runs.get_result(entry.run, spec.id) if spec.environment and not spec.deferred else None
-        if done and done.op.steps and not sources.runs.find_result_source(entry.run, spec.id):
-            results[spec.environment, spec.job].append(done)
-    return [
-        (name, _Deployment(entry, dones[0].op.task if len(dones) == 1 else job, dones))
-        for (name, job), dones in results.items()
-    ]
-
-
-async def _describe_environment(sources: Sources, name: str, newest: Sequence[_Deployment]) -> EnvironmentHistoryView:
+async def _describe_environment(sources: Sources, name: str, newest: Sequence[DeployedJob]) -> EnvironmentHistoryView:
     """Only the step records tell which jobs had `deployment: false`, so this reads pages until it has a success."""
     history: list[DeploymentView] = []
     current, remaining = None, list(newest)
     while remaining and (current is None or len(history) < HISTORY_SHOWN):
         page, remaining = remaining[:HISTORY_SHOWN], remaining[HISTORY_SHOWN:]
-        records = await sources.fetch_records([item.results[0] for item in page])
+        records = iter(await sources.fetch_records([item.done for item in page if item.done]))
         await sources.rows.fetch_plans(item.entry for item in page)
-        for item, jobs in zip(page, records, strict=True):
-            if not jobs or jobs[0].is_deployment:
-                history.append(_describe(sources, item, jobs[0].environment_url if jobs else ""))
+        for item in page:
+            jobs = next(records) if item.done else None
+            own = next((job for job in jobs or () if job.id == item.id), None)
+            if own is None or own.is_deployment:
+                history.append(_describe(sources, item, own.environment_url if own else ""))
         current = next((view for view in history if view.status == "success"), None)
         if len(history) >= HISTORY_SHOWN:
             remaining = [item for item in remaining if item.status == "success"]
     return EnvironmentHistoryView(name, current, tuple(history[:HISTORY_SHOWN]))
 
 
-def _describe(sources: Sources, deployment: _Deployment, url: str) -> DeploymentView:
-    entry, task = deployment.entry, deployment.results[0].op.task
+def _describe(sources: Sources, deployment: DeployedJob, url: str) -> DeploymentView:
+    entry, task = deployment.entry, deployment.id
     commit = sources.rows.get_commit(entry)
     return DeploymentView(
         run=entry.run.id,
@@ -158,4 +129,5 @@ def _describe(sources: Sources, deployment: _Deployment, url: str) -> Deployment
         requested_by=sources.rows.name_requester(entry),
         approval=next((job.approval for job in sources.rows.build_view(entry.run).jobs if job.id == task), ""),
         is_trial=entry.origin.is_trial,
+        is_interrupted=deployment.is_interrupted,
     )

@@ -49,10 +49,11 @@ class HistoriesView:
 
 @dataclass(frozen=True, slots=True)
 class DeploymentView:
-    """A job that ran in an environment. A rerun of `job` deploys the same commit again.
+    """A job that ran in an environment. A rerun of `job`, or of all jobs if it is empty, deploys it again.
 
     `url` is empty if the job set none, or if no reachable member has its step records. `approval` has the approver's
-    name and comment. `is_trial` means that the source tree had uncommitted changes.
+    name and comment. `is_trial` means that the source tree had uncommitted changes. If it `is_interrupted`, its
+    machine stopped without a result, so the environment may be partly changed.
     """
 
     run: str
@@ -65,6 +66,7 @@ class DeploymentView:
     requested_by: str
     approval: str
     is_trial: bool
+    is_interrupted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
