@@ -43,13 +43,10 @@ class SparePreparer:
         while True:
             with await self.jobs.spares.wait_until_idle():
                 await trio.sleep(IDLE_S)
-                try:
-                    await self.prepare_all()
-                except (UserError, OSError) as error:
-                    log.warning("cannot delete a spare copy", reason=str(error))
+                await self.prepare_all()
 
     async def prepare_all(self) -> None:
-        """Build the pending spares, most recently used first. Raise DiskFailed or OSError if a deletion fails."""
+        """Build the pending spares, most recently used first."""
         while True:
             await self.jobs.spares.trim(self.get_bytes_max())
             if (pending := self.jobs.spares.find_pending()) is None:
@@ -83,7 +80,7 @@ class SparePreparer:
             spares.publish(key, directory, size_bytes)
             log.debug("prepared a spare copy", blob=blob, bytes=size_bytes)
         except* (ActionFailed, LimitExceeded, UserError, OSError, KeyError, trio.TooSlowError) as errors:
-            spare.failed_blob = blob
+            spare.has_failed = True
             log.info("cannot prepare a spare copy", blob=blob, reason=str(unwrap_single(errors)))
         finally:
             spares.discard(workspace.root)

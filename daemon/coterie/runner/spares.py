@@ -15,8 +15,7 @@ import trio
 
 from coterie.runner.jobs.contexts import JobConfig
 from coterie.sandbox.isolation.isolation import Isolation
-from coterie.sandbox.untrusted_files import remove_tree
-from coterie.system.disk import translate_disk_errors
+from coterie.sandbox.workspace import remove_or_warn
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.job_access import CacheAccess
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -54,7 +53,7 @@ class Spare:
     """The sandbox in which to build it. An archive is no more trustworthy than the job that asked for it."""
     directory: Path | None = None
     size_bytes: int = 0
-    failed_blob: Cid | None = None
+    has_failed: bool = False
 
 
 class Spares:
@@ -67,6 +66,7 @@ class Spares:
         self._refusals: dict[tuple[str, str], float] = {}
         """When the refusal of each job and kind ends."""
         self._garbage: list[Path] = []
+        self._removal_lock = trio.Lock()
         self._job_count = 0
         self._job_ended = trio.Event()
         self._idle_scope = trio.CancelScope()
@@ -83,11 +83,13 @@ class Spares:
         return JobSpares(self, name, isolation, access, config.task.source)
 
     def request(self, key: SpareKey, recipe: Recipe, isolation: Isolation, job: str) -> None:
-        """Have a spare built when the machine is next idle, unless the key has one."""
+        """Have a spare built when the machine is next idle, unless the key has one of the same recipe."""
         if self._has_refused(key, job):
             return
+        if key in self._spares and self._spares[key].recipe != recipe:
+            self.forget(key)
         spare = self._spares[key] = self._spares.pop(key, Spare(recipe, isolation))
-        spare.recipe, spare.isolation = recipe, isolation
+        spare.isolation = isolation
         if len(self._spares) > SPARES_MAX:
             self.forget(next(iter(self._spares)))
 
@@ -121,7 +123,7 @@ class Spares:
         """Return the most recently used spare that is to be built, with its key and the size of all newer ones."""
         newer_bytes = 0
         for key, spare in reversed(self._spares.items()):
-            if spare.directory is None and spare.failed_blob != spare.recipe.blob:
+            if spare.directory is None and not spare.has_failed:
                 return key, spare, newer_bytes
             newer_bytes += spare.size_bytes
         return None
@@ -143,14 +145,15 @@ class Spares:
         return selected
 
     async def trim(self, bytes_max: int, has_blob: Callable[[Cid], bool] = lambda _: True) -> None:
-        """Delete the spares that exceed `bytes_max`, and those whose blobs have expired. Raise DiskFailed."""
-        expired = (key for key, spare in self._spares.items() if not has_blob(spare.recipe.blob))
-        for key in (*expired, *self.select_excess(bytes_max)):
+        """Delete the spares that exceed `bytes_max`, and those whose blobs have expired."""
+        for key in [key for key, spare in self._spares.items() if not has_blob(spare.recipe.blob)]:
             self.forget(key)
-        while self._garbage:
-            await trio.lowlevel.checkpoint()  # a cancellation must not lose the next directory
-            with translate_disk_errors(self.directory):
-                await trio.to_thread.run_sync(remove_tree, self._garbage.pop(), abandon_on_cancel=True)
+        for key in self.select_excess(bytes_max):
+            self.forget(key)
+        async with self._removal_lock:
+            while self._garbage:
+                await remove_or_warn(self._garbage[0])
+                del self._garbage[0]  # only now, so that a cancellation does not lose it
 
     @contextmanager
     def suspend_preparation(self) -> Generator[None]:

@@ -208,7 +208,7 @@ class WorkspaceCleaner:
         async with trio.open_nursery() as nursery:
             self._background = nursery
             for leftover in self._list_trash():
-                nursery.start_soon(_remove_later, leftover)
+                nursery.start_soon(remove_or_warn, leftover)
             try:
                 yield
             finally:
@@ -241,7 +241,7 @@ class WorkspaceCleaner:
             for directory in await trio.to_thread.run_sync(_remove_now, directories, can_wait):
                 trash_entry = self.move_to_trash(directory).parent
                 if self._background is not None:
-                    self._background.start_soon(_remove_later, trash_entry)
+                    self._background.start_soon(remove_or_warn, trash_entry)
 
 
 def _remove_now(directories: Iterable[Path], keeps_large: bool) -> list[Path]:
@@ -255,8 +255,8 @@ def _remove_now(directories: Iterable[Path], keeps_large: bool) -> list[Path]:
     return kept
 
 
-async def _remove_later(directory: Path) -> None:
-    """Remove a directory from the trash. A failure is retried when the daemon next starts."""
+async def remove_or_warn(directory: Path) -> None:
+    """Remove an unused part of the work directory. A failure is retried when the daemon next starts."""
     try:
         await trio.to_thread.run_sync(remove_tree, directory, abandon_on_cancel=True)
     except OSError as error:

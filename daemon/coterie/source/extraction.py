@@ -7,12 +7,13 @@ non-ASCII names. Format: POSIX.1-2001, section "pax Interchange Format".
 import os
 import stat
 from collections.abc import Callable, Container, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import dropwhile
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
-from coterie.source.history import FACTS_ENTRY, PACK_ENTRY
+from coterie.source.history import COTERIE_REFS, FACTS_ENTRY, FILES, PACK_ENTRY, HistoryFacts, read_facts
 from coterie.source.work_tree import BYTES_MAX, FILES_MAX
 from coterie_protocols.errors import BadMessage
 
@@ -21,6 +22,7 @@ HISTORY_ENTRIES: frozenset[str] = frozenset((FACTS_ENTRY, PACK_ENTRY))
 _BLOCK_BYTES = 512
 _CHUNK_BYTES = 1024 * 1024
 _PAX_BYTES_MAX = 64 * 1024
+_INSPECTED_FACTS_BYTES_MAX = 4 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,16 +86,38 @@ def read_source_file(tar: Path, name: str, bytes_max: int) -> bytes | None:
     return None
 
 
-def unpack_history(tar: Path, directory: Path) -> None:
-    """Extract the `facts` and `pack` entries, if present, into the new `directory`. Raise BadMessage if invalid."""
-    extracted: set[str] = set()
+def read_history(tar: Path) -> HistoryFacts | None:
+    """Return the facts about the tree's Git history, or None if it has none. Raise BadMessage if invalid."""
+    data = read_source_file(tar, FACTS_ENTRY, BYTES_MAX)
+    return None if data is None else read_facts(data)
+
+
+def unpack_pack(tar: Path, path: Path) -> None:
+    """Extract the tree's Git pack to `path`. Raise BadMessage if there is none."""
     with tar.open("rb") as file:
         for entry in _read_entries(file):
-            if entry.name not in HISTORY_ENTRIES or entry.name in extracted:
-                _skip(file, entry)
-                continue
-            extracted.add(entry.name)
-            _unpack_file(file, directory / PurePosixPath(entry.name).name, entry)
+            if entry.name == PACK_ENTRY:
+                _unpack_file(file, path, entry)
+                return
+            _skip(file, entry)
+    raise BadMessage("source tree: the Git pack is missing")
+
+
+def measure_history(tar: Path) -> int | None:
+    """Return the length of the start of the archive from which git can write all files, or None if it needs the rest.
+
+    That start is a valid archive too. The rest has the same files in plain form, and is several times as large.
+    """
+    # Whoever extracts an invalid archive reports the error.
+    with tar.open("rb") as file, suppress(BadMessage, StopIteration, ValueError, TypeError, KeyError, RecursionError):
+        entries = _read_entries(file)
+        if (facts := next(entries)).name != FACTS_ENTRY or facts.size > _INSPECTED_FACTS_BYTES_MAX:
+            return None
+        refs = read_facts(file.read(facts.size)).refs
+        file.seek(-facts.size % _BLOCK_BYTES, os.SEEK_CUR)
+        if (pack := next(entries)).name == PACK_ENTRY and COTERIE_REFS + FILES in refs:
+            return file.tell() + pack.size
+    return None
 
 
 def _skip(file: BinaryIO, entry: _Entry) -> None:

@@ -6,8 +6,7 @@ import pytest
 from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, read_workflow_files
 from coterie.forge.repositories.git import open_repository
 from coterie.forge.repositories.pushes import read_push, read_refs
-from coterie.source.extraction import unpack_history, unpack_source
-from coterie.source.history import read_facts
+from coterie.source.extraction import read_history, unpack_source
 from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
 from support.git_repository import WorkTree
 
@@ -103,10 +102,8 @@ async def test_a_linked_worktree_has_the_history_of_its_repository(tmp_path: Pat
     assert commit == work.git("rev-parse", "topic")
     await pack_commit(worktree, commit, "refs/heads/topic", tmp_path / "source.tar")
     unpack_source(tmp_path / "source.tar", tmp_path / "out")
-    (tmp_path / "history").mkdir()
-    unpack_history(tmp_path / "source.tar", tmp_path / "history")
     assert (tmp_path / "out" / "a").read_text() == "1"
-    origin = read_facts((tmp_path / "history" / "facts").read_bytes()).origin
+    origin = read_history(tmp_path / "source.tar").origin
     assert origin == str((worktree.git_dir / "../hub.git").resolve())
 
 

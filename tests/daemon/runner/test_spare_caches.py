@@ -1,14 +1,21 @@
 """Tests that a cache from a spare copy equals an extracted one, and when spare copies are built and deleted."""
 
 import os
+import sys
+import tempfile
 from pathlib import Path
 
 import pytest
 import trio
 
 from coterie.runner import spare_preparer
+from coterie.runner.jobs.job_runner import filter_environment
+from coterie.runner.jobs.job_trace import JobTrace
+from coterie.sandbox import workspace
 from coterie.sandbox.isolation.isolation import Level
+from coterie_protocols.errors import UserError
 from support.container_engine import IMAGE, require_container_engine
+from support.ordinary_user import NOBODY, run_as_ordinary_user
 from support.spare_harness import SpareHarness, select_report, used_spare
 
 PATHS = "deps\\n~/.cache/tool\\n*.lock"
@@ -89,6 +96,112 @@ async def test_spare_cache_in_a_job_container(tmp_path: Path, options: str, uses
     harness, job = SpareHarness(tmp_path), f"container: {{image: '{IMAGE}', options: '{options}'}}"
     await harness.run_job(SAVE, job)
     assert await compare(harness, (RESTORE + REPORT).replace(" ln deps/run ~/linked;", ""), job) == uses_spare
+
+
+@pytest.mark.nightly
+async def test_spare_cache_in_the_strict_sandbox(tmp_path: Path) -> None:
+    harness = SpareHarness(tmp_path, network=False)
+    await harness.run_job(SAVE)
+    cold = await harness.run_job(RESTORE + REPORT, fork=1)
+    await harness.preparer.prepare_all()
+    [directory] = harness.list_directories()
+    await harness.run_job(f"- run: '! ls {directory} && ! ls {directory.parent}'", fork=1)
+    warm = await harness.run_job(RESTORE + REPORT, fork=1)
+    assert "Isolation: bwrap, strict" in warm
+    assert used_spare(warm)
+    assert select_report(warm) == select_report(cold)
+    await harness.preparer.prepare_all()  # in the strict sandbox, for a job outside it
+    warm, cold = await harness.run_job(RESTORE + REPORT), await harness.run_job(RESTORE + REPORT)
+    assert used_spare(warm)
+    assert select_report(warm) == select_report(cold)
+
+
+@pytest.mark.nightly
+async def test_spare_cache_of_a_setup_action(tmp_path: Path) -> None:
+    harness, steps = (
+        SpareHarness(tmp_path, network=False),
+        """
+- run: |
+    mkdir ~/bin; echo ~/bin >>$GITHUB_PATH; echo {} >package-lock.json
+    printf '#!/bin/sh\\necho v99.0.0' >~/bin/node; printf '#!/bin/sh\\necho ~/.npm' >~/bin/npm; chmod +x ~/bin/*
+- uses: actions/setup-node@v4
+  with: {node-version: 99, cache: npm}
+""",
+    )
+    await harness.run_job(steps + "- run: mkdir ~/.npm; head -c 300000 /dev/urandom >~/.npm/big")
+    assert await compare(
+        harness, steps + "- run: echo BEGIN; ls -l --full-time ~/.npm/big; md5sum ~/.npm/big; echo END"
+    )
+
+
+async def check_read_only_cache(directory: str) -> None:
+    harness = SpareHarness(Path(directory), network=False)
+    await harness.run_job(SAVE.replace("    touch", "    chmod 555 deps/frozen; touch"))
+    assert await compare(harness, (RESTORE + REPORT).replace("rm -rf", "chmod -R u+w moved; rm -rf"))
+    await harness.preparer.prepare_all()
+    await harness.jobs.spares.trim(0)
+    assert not harness.list_directories()
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif(os.geteuid() != 0, reason="the other tests already run as an ordinary user")
+def test_spare_cache_of_an_ordinary_user() -> None:
+    script = f"import runpy, sys, trio; trio.run(runpy.run_path({__file__!r})['check_read_only_cache'], sys.argv[1])"
+    with tempfile.TemporaryDirectory() as directory:
+        os.chown(directory, NOBODY, NOBODY)
+        env = {**filter_environment(os.environ), "HOME": directory, "PYTHONPATH": os.pathsep.join(sys.path)}
+        command = [sys.executable, "-c", script, directory]
+        result = run_as_ordinary_user(command, cwd="/", env=env, capture_output=True, text=True, timeout=300)
+    assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.nightly
+async def test_reports_in_a_spare_cache_are_not_the_jobs_own(tmp_path: Path) -> None:
+    harness, report = SpareHarness(tmp_path), """echo '<testsuite><testcase name="t"/></testsuite>'"""
+    await harness.run_job(
+        f"- run: |\n    mkdir deps; {report} | tee deps/a.xml >deps/b.xml; touch -d tomorrow deps/b.xml{SAVE}"
+    )
+    await harness.preparer.prepare_all()
+    assert used_spare(await harness.run_job(f"- run: |\n    mkdir deps; {report} >own.xml{RESTORE}"))
+    assert harness.count_passed_tests() == 1
+
+
+@pytest.mark.parametrize("before", ["true", pytest.param("chmod g+s .", marks=pytest.mark.nightly)])
+async def test_result_reuse_learns_of_every_spare_cache_that_a_job_gets(
+    harness: SpareHarness, monkeypatch: pytest.MonkeyPatch, before: str
+) -> None:
+    async def fail_to_fetch(_store: object, blob: str) -> Path:
+        raise UserError(f"no member has {blob}")
+
+    await harness.preparer.prepare_all()
+    restored = list[object]()
+    monkeypatch.setattr(JobTrace, "record_restore", lambda _, cache: restored.append(cache))
+    monkeypatch.setattr(type(harness.store), "fetch", fail_to_fetch)
+    await harness.run_job(f"- run: {before}{RESTORE.replace('true', 'false')}")
+    assert {*restored} == {*harness.store.list_caches()}
+
+
+async def test_spare_that_cannot_be_deleted_stops_no_cleanup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_to_remove(directory: Path) -> None:
+        attempts.add(directory.name)
+        raise OSError("rm: Device or resource busy")
+
+    attempts, spares = set[str](), SpareHarness(tmp_path).jobs.spares
+    monkeypatch.setattr(workspace, "remove_tree", fail_to_remove)
+    for name in "ab":
+        spares.discard(tmp_path / name)
+    await spares.trim(0)
+    assert attempts == {"a", "b"}
+
+
+@pytest.mark.nightly
+async def test_spare_whose_size_cannot_be_measured_is_not_kept(tmp_path: Path) -> None:
+    """The files' paths are short enough to extract, but their directory's absolute path is too long to open."""
+    harness, path = SpareHarness(tmp_path), "deps" + f"/{'x' * 202}" * 20 + f"/{'y' * 24}"
+    await harness.run_job(f"- run: mkdir -p {path}; head -c 5000000 /dev/zero | tee {path}/1 {path}/2 >{path}/3{SAVE}")
+    harness.bytes_max = 10_000_000
+    await harness.preparer.prepare_all()
+    assert not harness.list_directories()
 
 
 async def test_jobs_cannot_see_or_change_a_spare(harness: SpareHarness, tmp_path: Path) -> None:

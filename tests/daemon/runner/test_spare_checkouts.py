@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.job_helpers.git_program import Git
 from coterie.runner.job_helpers.pack_index import derive_index
-from coterie.source.extraction import unpack_history
+from coterie.source.extraction import unpack_pack
 from coterie.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 from support.checkout_harness import run_git
@@ -35,7 +36,8 @@ REPORT = r"""
     test -z "$(find . -newer "$RUNNER_TEMP/after")"
     echo BEGIN
     find . -printf '%p %M %U:%G %n %l\n' | sort
-    find . -type f ! -name index ! -path '*/logs/*' -exec md5sum {} + | sort -k2
+    find . -type f ! -name index ! -name config ! -path '*/logs/*' -exec md5sum {} + | sort -k2
+    find .git -name config -exec cat {} + | sort  # git-lfs adds its settings in a random order
     git diff-files --name-status; git ls-files --stage -t; git status --porcelain; git fsck 2>&1
     ls "${GITHUB_EVENT_PATH%/*}" | grep spare || true
     echo END
@@ -63,7 +65,7 @@ class Repository:
 
     def pack(self) -> Path:
         (tar := self.root.with_name("source.tar")).unlink(missing_ok=True)
-        pack_for_run(self.root, tar, [], for_others=False)
+        pack_for_run(self.root, tar, [], for_others=True)
         return tar
 
 
@@ -138,11 +140,62 @@ async def test_spare_checkouts_follow_the_scopes_of_the_cache(tmp_path: Path, re
     assert used_spare(await harness.run_job(steps, "", source, "refs/heads/feature"))
 
 
+@pytest.mark.nightly
+async def test_forks_share_no_spare_checkout_with_other_runs(tmp_path: Path, repository: Repository) -> None:
+    harness, steps = SpareHarness(tmp_path, network=False), "- uses: actions/checkout@v5"
+    source = store(harness, repository)
+    for fork, is_warm in ((1, False), (0, False), (2, False), (1, True)):
+        assert used_spare(await harness.run_job(steps, source=source, fork=fork)) == is_warm
+        await harness.preparer.prepare_all()
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("git-lfs")
+async def test_spare_checkout_with_submodules_and_large_files(tmp_path: Path, repository: Repository) -> None:
+    add_module = "git -c protocol.file.allow=always submodule add -q $PWD/../module"
+    repository.change("git clone -q . ../module; git lfs install --local; git lfs track '*.bin'")
+    repository.commit(f"{add_module} stays; {add_module} leaves; echo 1 | tee same.bin >edited.bin")
+    harness = await prepare_spare(tmp_path, repository)
+    repository.commit(f"git rm -qrf leaves gone; echo x >leaves; {add_module} gone; echo 2 >edited.bin")
+    check = '- run: test "$(cat same.bin edited.bin | xargs)" = "1 2" -a -e stays/large -a -e gone/large'
+    steps = (
+        f"{BEFORE.format('true')}- uses: actions/checkout@v5\n  with: {{lfs: true, submodules: true}}\n{check}{REPORT}"
+    )
+    source = store(harness, repository)
+    warm, cold = await harness.run_job(steps, source=source), await harness.run_job(steps, source=source)
+    assert (used_spare(warm), used_spare(cold)) == (True, False)
+    assert select_report(warm) == select_report(cold)
+
+
+@pytest.mark.nightly
+async def test_spare_checkout_is_replaced_even_if_no_job_took_it(tmp_path: Path, repository: Repository) -> None:
+    harness = await prepare_spare(tmp_path, repository)
+    repository.commit(SECOND)
+    await harness.run_job("- uses: actions/checkout@v5", "cache-mode: write-only", store(harness, repository))
+    await harness.preparer.prepare_all()
+    [directory] = harness.list_directories()
+    assert not (directory / "repository" / "gone").exists()
+
+
+async def test_checkout_copies_no_plain_files_that_the_pack_has(
+    tmp_path: Path, repository: Repository, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes, copy_in = list[int](), ExchangeDirectory.copy_in
+
+    def record_size(exchange: ExchangeDirectory, source: Path, name: str, *arguments) -> None:
+        copy_in(exchange, source, name, *arguments)
+        sizes.append(exchange.get_size_bytes(name))
+
+    monkeypatch.setattr(ExchangeDirectory, "copy_in", record_size)
+    harness = SpareHarness(tmp_path, "host")
+    await harness.run_job("- uses: actions/checkout@v5\n- run: test -s large", source=store(harness, repository))
+    assert sizes[0] < 1.5 * (repository.root / "large").stat().st_size
+
+
 def index_with_git(tar: Path, directory: Path) -> Path:
     """Import a source tree's pack into a new repository, and return the pack."""
     run_git(tar.parent, "init", "-q", str(directory))
-    unpack_history(tar, directory)
-    pack = (directory / "pack").rename(directory / ".git/objects/pack/pack-submitted.pack")
+    unpack_pack(tar, pack := directory / ".git/objects/pack/pack-submitted.pack")
     run_git(directory, "index-pack", "--rev-index", str(pack))
     return pack
 

@@ -11,8 +11,8 @@ import pytest
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.source.extraction import unpack_history, unpack_source
-from coterie.source.history import COTERIE_REFS, FACTS_ENTRY, read_facts
+from coterie.source.extraction import read_history, unpack_pack, unpack_source
+from coterie.source.history import COTERIE_REFS, FACTS_ENTRY
 from coterie.source.tree import pack_for_run, pack_source
 from coterie_protocols.errors import UserError
 from support.checkout_harness import CheckoutHarness, run_git
@@ -246,8 +246,8 @@ async def test_checks_out_archives_of_earlier_releases(tmp_path: Path) -> None:
     (harness.root / "new").write_text("")
     pack_for_run(harness.root, tmp_path / "now.tar", [], for_others=True)
     history_dir = tmp_path / "apart"
-    unpack_history(tmp_path / "now.tar", history_dir)
-    facts = read_facts((history_dir / "facts").read_bytes())
+    unpack_pack(tmp_path / "now.tar", history_dir / "pack")
+    facts = read_history(tmp_path / "now.tar")
     refs = {name: id_ for name, id_ in facts.refs.items() if not name.startswith(COTERIE_REFS)}
     old_facts = {
         "commit": facts.commit,
@@ -286,8 +286,7 @@ def test_origin_url_is_normalized_as_on_github(tmp_path: Path, origin: str, expe
     run_git(tmp_path, "init", "-q")
     run_git(tmp_path, "remote", "add", "origin", origin)
     pack_for_run(tmp_path, tmp_path / "source.tar", [], for_others=False)
-    unpack_history(tmp_path / "source.tar", tmp_path / "history")
-    assert read_facts((tmp_path / "history" / "facts").read_bytes()).origin == expected
+    assert read_history(tmp_path / "source.tar").origin == expected
 
 
 def test_archive_is_readable_by_earlier_releases(harness: CheckoutHarness) -> None:

@@ -95,6 +95,7 @@ async def _unpack(call: ActionCall, cache: Cache, compression: str) -> bool:
     """Put a cache's files in place. Return False if no member has it. Raise ActionFailed or UserError on failure."""
     patterns = "\n".join(get_multiline_input(call, "path"))
     if taken := take_cache(call, cache):
+        call.trace.record_restore(cache)  # even a move that fails can leave files
         response = await run_helper(
             call, "spare_cache", spare=taken.argument, patterns=patterns, in_container=call.container is not None
         )

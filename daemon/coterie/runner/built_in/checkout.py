@@ -5,6 +5,7 @@ Source: actions/checkout, action.yml and src/input-helper.ts.
 
 import math
 import os
+import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -25,6 +26,7 @@ from coterie.runner.built_in.helper_process import copy_to_job, generate_file_na
 from coterie.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
+from coterie.source.extraction import measure_history
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
 from coterie_protocols.errors import UserError
@@ -48,7 +50,7 @@ async def _check_out(call: ActionCall) -> None:
     if call.withholds_mirrors and not is_run_repository:
         call.write(f"Fetching {repository} from its host. {WITHHELD_HINT}")
     if call.source is not None and is_run_repository:
-        archive = await copy_to_job(call, call.source, "source")
+        archive = await _copy_source(call, call.source)
     else:
         archive = await _export_mirror(call, mirror, url, ref) if mirror is not None else ""
     provenance = call.submission.git.provenance
@@ -73,6 +75,14 @@ async def _check_out(call: ActionCall) -> None:
         await call.on_checkout(call, directory)
     default_ref = call.github.get("ref") if is_run_repository else response.get("branch")
     call.outputs["ref"] = "" if ref.lower() == call.outputs["commit"] else ref or str(default_ref or "")
+
+
+async def _copy_source(call: ActionCall, source: Path) -> str:
+    """Copy the source tree to the job. Its plain files are needed only for Git LFS, or on a machine without git."""
+    has_git = shutil.which("git", path=call.host_variables.get("PATH", ""))
+    uses_pack = has_git and not get_lenient_boolean_input(call, "lfs")
+    bytes_max = await trio.to_thread.run_sync(measure_history, source) if uses_pack else None
+    return await copy_to_job(call, source, "source", bytes_max)
 
 
 async def _run_checkout(

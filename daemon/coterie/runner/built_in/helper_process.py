@@ -100,11 +100,11 @@ def generate_file_name(kind: str) -> str:
     return f"{kind}-{uuid4().hex}"
 
 
-async def copy_to_job(call: ActionCall, file: Path, kind: str) -> str:
-    """Copy a daemon file to the exchange directory and return the copy's path. Raise ActionFailed or DiskFailed."""
+async def copy_to_job(call: ActionCall, file: Path, kind: str, bytes_max: int | None = None) -> str:
+    """Copy a daemon file, or its start, to the job and return the copy's path. Raise ActionFailed or DiskFailed."""
     name = generate_file_name(kind)
     try:
-        await trio.to_thread.run_sync(call.exchange.copy_in, file, name, trio.from_thread.check_cancelled)
+        await trio.to_thread.run_sync(call.exchange.copy_in, file, name, trio.from_thread.check_cancelled, bytes_max)
     except UnexpectedFile as error:
         raise ActionFailed(str(error)) from None
     return call.exchange.get_path(name)

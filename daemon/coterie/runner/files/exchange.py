@@ -86,19 +86,21 @@ class ExchangeDirectory:
         except OSError:
             return 0
 
-    def copy_in(self, source: Path, name: str, checkpoint: Callable[[], None]) -> None:
+    def copy_in(self, source: Path, name: str, checkpoint: Callable[[], None], bytes_max: int | None = None) -> None:
         """Copy a daemon file into the directory, where steps may modify it. Raise DiskFailed or UnexpectedFile.
 
-        This call blocks. `checkpoint` is called periodically and may raise to abort the copy.
+        This call blocks. `checkpoint` is called periodically and may raise to abort the copy. With `bytes_max`,
+        only the start of the file is copied.
         """
         with (
             translate_disk_errors(self._directory),
             source.open("rb") as file,
             os.fdopen(self._open_new(name), "wb") as out,
         ):
-            while chunk := file.read(_CHUNK_BYTES):
+            remaining = os.fstat(file.fileno()).st_size if bytes_max is None else bytes_max
+            while chunk := file.read(min(remaining, _CHUNK_BYTES)):
                 checkpoint()
-                out.write(chunk)
+                remaining -= out.write(chunk)
 
     def move_in(self, directory: Path, name: str) -> bool:
         """Move a directory of the daemon here, and return whether that worked. A symlink at `name` is not followed."""

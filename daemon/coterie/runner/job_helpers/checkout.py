@@ -42,8 +42,8 @@ from coterie.runner.job_helpers.submitted_source import (
     update_submodules,
     write_files,
 )
-from coterie.source.extraction import unpack_history, unpack_source
-from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts, read_facts
+from coterie.source.extraction import read_history, unpack_source
+from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
@@ -121,7 +121,7 @@ def _open_spare(spare: dict[str, Any], archive: str) -> "SpareCheckout | None":
 
     try:
         return SpareCheckout(spare, os.stat(archive).st_mtime_ns)  # the archive was copied when the step began
-    except Unsuitable as error:
+    except (Unsuitable, OSError) as error:
         log_line(f"The spare copy of the files is not used: {error}")
         return None
 
@@ -136,13 +136,11 @@ def _remove_tokens(git: Git, options: _CheckoutOptions) -> None:
 
 
 def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> str:
-    staging_dir = archive.with_name(f"{archive.name}.git")
-    staging_dir.mkdir()
     try:
-        facts = _read_history(archive, staging_dir)
+        facts = _read_history(archive)
         if facts is not None and facts.commit:
             facts = replace(facts, origin=options.origin or facts.origin)
-            return _check_out_submitted(archive, dest, staging_dir / "pack", facts, options)
+            return _check_out_submitted(archive, dest, facts, options)
         prepare_directory(dest, options.clean)
         if facts is not None:
             log_line("The submitted repository has no commits yet, so all of its files are untracked.")
@@ -152,19 +150,17 @@ def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> 
     except BadMessage as error:
         raise UserError(str(error)) from None
     finally:
-        shutil.rmtree(staging_dir)
         archive.unlink()
 
 
-def _read_history(archive: Path, staging_dir: Path) -> HistoryFacts | None:
-    unpack_history(archive, staging_dir)
-    if not (staging_dir / "facts").exists():
+def _read_history(archive: Path) -> HistoryFacts | None:
+    if (facts := read_history(archive)) is None:
         log_line("The submitted source is not a Git repository, so the workspace has no Git history.")
         return None
     if shutil.which("git") is None:
         log_line("##[warning]git is not installed, so the workspace has no Git history")
         return None
-    return read_facts((staging_dir / "facts").read_bytes())
+    return facts
 
 
 def prepare_directory(dest: Path, clean: bool) -> None:
@@ -186,10 +182,10 @@ def prepare_directory(dest: Path, clean: bool) -> None:
             path.unlink()
 
 
-def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
+def _check_out_submitted(archive: Path, dest: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
     prepare_directory(dest, options.clean)
     git = _init(dest, facts.commit, facts.origin, options)
-    import_pack(git, pack, facts.shallow, options.spare.index_pack if options.spare else None)
+    import_pack(git, archive, facts.shallow, options.spare.index_pack if options.spare else None)
     facts, unpushed = simulate_ref(git, facts, options.run_ref) if options.own and not options.fetched else (facts, {})
     if options.own and options.ref and facts.origin and (target := _find_newer_target(git, facts, options)):
         (dest / ".git" / "shallow").unlink(missing_ok=True)

@@ -16,8 +16,8 @@ from coterie.runner.job_helpers.spare_files import MANIFEST
 from coterie.runner.job_helpers.submitted_source import SHA256_CHARS, import_pack, init
 from coterie.runner.job_helpers.tar_program import TarMember
 from coterie.sandbox.processes.limits import measure_tree
-from coterie.source.extraction import unpack_history
-from coterie.source.history import COTERIE_REFS, FILES, read_facts
+from coterie.source.extraction import read_history
+from coterie.source.history import COTERIE_REFS, FILES
 from coterie_protocols.errors import UserError
 
 _UNMASKED_MODE: Final = re.compile(r"..[x-].-[x-].-[x-]")
@@ -50,15 +50,13 @@ def prepare_cache(archive: str, compression: str) -> dict[str, int]:
 
 def prepare_checkout(archive: str) -> dict[str, int]:
     """Check out the files of a source tree. Raise UserError unless it is a Git repository that uses SHA-1."""
-    staging_dir, git = Path(os.environ["TMPDIR"]), Git(Path.cwd() / REPOSITORY_DIR)
-    unpack_history(Path(archive), staging_dir)
-    facts = read_facts((staging_dir / "facts").read_bytes())
-    if not (files := facts.refs.get(COTERIE_REFS + FILES)) or len(facts.commit) == SHA256_CHARS:
+    facts, git = read_history(Path(archive)), Git(Path.cwd() / REPOSITORY_DIR)
+    if facts is None or not (files := facts.refs.get(COTERIE_REFS + FILES)) or len(facts.commit) == SHA256_CHARS:
         raise UserError("the source tree has no commit, or uses SHA-256")
     git.directory.mkdir()
     with ignore_machine_configuration():
         init(git, facts.commit)
-        import_pack(git, staging_dir / "pack", facts.shallow)
+        import_pack(git, Path(archive), facts.shallow)
         git.run("read-tree", "--reset", "-u", files)
         set_times(git.directory, time.time_ns() - _BACKDATE_NS)
         return _finish(Path.cwd(), {"attributes": list_attribute_files(git, files)})
@@ -66,4 +64,4 @@ def prepare_checkout(archive: str) -> dict[str, int]:
 
 def _finish(top: Path, manifest: dict[str, object]) -> dict[str, int]:
     (top / MANIFEST).write_text(json.dumps(manifest))
-    return {"bytes": measure_tree(str(top))}
+    return {"bytes": measure_tree(str(top), is_exact=True)}  # an archive could otherwise hide files from the budget

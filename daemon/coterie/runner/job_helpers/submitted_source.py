@@ -4,12 +4,12 @@ Source: actions/checkout, src/{ref-helper,git-command-manager}.ts; gitrepository
 """
 
 import os
-import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from coterie.runner.job_helpers.git_program import Git
+from coterie.source.extraction import unpack_pack
 from coterie.source.history import COMMIT, FILES, MODULES, REMOTE
 from coterie.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import UserError
@@ -35,13 +35,13 @@ def init(git: Git, commit: str) -> None:
     git.run("config", "gc.auto", "0")
 
 
-def import_pack(git: Git, pack: Path, shallow: Iterable[str], index: Callable[[Path], bool] | None = None) -> None:
-    """Import the submitted objects into a new repository. `shallow` lists the commits whose parents were omitted.
+def import_pack(git: Git, archive: Path, shallow: Iterable[str], index: Callable[[Path], bool] | None = None) -> None:
+    """Import a source tree's objects into a new repository. `shallow` lists the commits whose parents were omitted.
 
     `index` tries to write the pack's index more quickly than git.
     """
     pack_path = _get_pack_dir(git) / f"{_PACK}.pack"
-    shutil.move(pack, pack_path)
+    unpack_pack(archive, pack_path)
     if index is None or not index(pack_path):
         git.run("index-pack", str(pack_path))
     _write_shallow(git, shallow)

@@ -207,22 +207,28 @@ def _measure_file_system_use(directories: list[int]) -> int:
     return sum(states.values())
 
 
-def measure_tree(top: str, dir_fd: int | None = None) -> int:
-    """Return the disk use of a directory tree in bytes, skipping entries that are unreadable or disappear."""
+def measure_tree(top: str, dir_fd: int | None = None, is_exact: bool = False) -> int:
+    """Return the disk use of a directory tree in bytes, skipping entries that are unreadable or disappear.
+
+    With `is_exact`, raise OSError for such an entry instead.
+    """
     total, pending = 0, [top]
     while pending:
         path = pending.pop()
         try:
             directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY, dir_fd=dir_fd)
         except OSError:
+            if is_exact:
+                raise
             continue
         try:
             for entry in list(os.scandir(directory)):
-                total += _measure_entry(entry)
+                total += _measure_entry(entry, is_exact)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(f"{path}/{entry.name}")
         except OSError:
-            continue
+            if is_exact:
+                raise
         finally:
             os.close(directory)
     return total
@@ -238,10 +244,12 @@ def _measure_deleted_files(processes: list[int], devices: set[int]) -> int:
     return sum(sizes.values())
 
 
-def _measure_entry(entry: "os.DirEntry[str]") -> int:
+def _measure_entry(entry: "os.DirEntry[str]", is_exact: bool = False) -> int:
     try:
         return max(entry.stat(follow_symlinks=False).st_blocks * _BLOCK_BYTES, _ENTRY_BYTES_MIN)
     except OSError:
+        if is_exact:
+            raise
         return 0
 
 
