@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 
+import httpx
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
@@ -29,7 +30,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: |
-          if [ -e flaky ] && [ "$GITHUB_RUN_ATTEMPT" = 1 ]; then failure='<failure message="9.99 is not 10"/>'; fi
+          if [ -e flaky ] && [ "$GITHUB_RUN_ATTEMPT$GITHUB_EVENT_NAME" = 1push ]
+          then failure='<failure message="9.99 is not 10"/>'; fi
           echo "<testsuite><testcase classname='cart' name='test_total'>$failure</testcase></testsuite>" > junit.xml
           test -z "$failure"
       - uses: actions/upload-artifact@v4
@@ -42,12 +44,16 @@ jobs:
 """
 PRELUDE = """
     context.setDefaultTimeout(argument.timeoutMs);
+    const problems = [];
     const button = (name) => page.getByRole("button", { name, exact: true });
     const inspect = async (name) => {
         for (const colorScheme of ["light", "dark"]) {
             await page.emulateMedia({ colorScheme });
             await page.screenshot({ path: `${argument.directory}/${name}-${colorScheme}.png`, fullPage: true });
         }
+        problems.push(...(await axe(page)).map((violation) => `${name} ${violation}`));
+        const isTooWide = () => document.documentElement.scrollWidth > innerWidth;
+        if (await page.evaluate(isTooWide)) problems.push(`${name} is too wide`);
     };
     const signIn = async (login) => {
         await page.getByRole("link", { name: "Sign in" }).click();
@@ -79,7 +85,8 @@ WRITER = """
     await button("Approve").click();
     await page.locator(".head [role=status]", { hasText: "success" }).waitFor();
     const artifact = page.getByRole("link", { name: "report" });
-    await Promise.all([page.waitForEvent("download"), artifact.click()]);
+    const [download] = await Promise.all([page.waitForEvent("download"), artifact.click()]);
+    if (await download.failure()) problems.push("the artifact was not downloaded");
 
     const showCurrent = async (title) => {
         await page.getByRole("link", { name: "Repositories" }).click();
@@ -103,6 +110,34 @@ WRITER = """
     await page.getByRole("link", { name: "Schedules" }).click();
     await button("Run now").waitFor();
     await inspect("schedules");
+    await button("Run now").click();
+    await page.getByLabel("A note").fill("from a phone");
+    await button("Run").click();
+    await page.getByText("from a phone").waitFor();
+    await button("Sign out").click();
+    await page.getByRole("heading", { name: "Sign in" }).waitFor();
+    return problems;
+"""
+READER = """
+    await page.locator(".tests", { hasText: "test_total" }).waitFor();
+    await inspect("link");
+    await page.locator(".failed-job h3 a").click();
+    await page.getByText("Jump to failure").waitFor();
+    await inspect("link-log");
+    await signIn("rita");
+    await page.locator(".flaky").waitFor();
+    const buttons = await page.locator("main button").allInnerTexts();
+    await page.getByRole("link", { name: "Runs", exact: true }).click();
+    await page.locator("table.runs").waitFor();
+    await inspect("runs");
+    buttons.push(...(await page.locator("main button").allInnerTexts()));
+    const text = await page.locator("main").innerText();
+    const statuses = await page.evaluate(({ run, hidden }) => Promise.all([
+        ...["rerun", "cancel", "approval"].map((action) =>
+            fetch(`/v1/workflows/${run}/${action}`, { method: "POST", body: "{}" })),
+        fetch(`/v1/workflows/${hidden}`),
+    ].map(async (response) => (await response).status)), argument);
+    return [problems, buttons, text, statuses];
 """
 
 
@@ -182,13 +217,21 @@ def test_a_person_reruns_approves_and_rolls_back_while_a_member_fails(
                     run_command(daemon, "repository", "add", f"{gitea.url}/{ORGANIZATION}/{name}")
             rules = ("--repository", f"{gitea.host}/{ORGANIZATION}/shop", "--approver", "@wanda", "--approver", "one")
             run_command(one, "environment", "set", "production", *rules)
+            push("hidden", {".github/workflows/ci.yml": CI.partition("  deploy:")[0]}, "A hidden change")
             push("shop", {".github/workflows/ci.yml": CI}, "Open the shop")
             run_command(one, "approve", wait_for_run(awaits_approval=True))
             wait_for_run(title="Open the shop", status="success")
             push("shop", {"flaky": ""}, "Round totals")
-            wait_for_run(status="failure")
+            failed, hidden = wait_for_run(status="failure"), wait_for_run(title="A hidden change")
 
             argument = {"password": PASSWORD, "directory": os.fspath(tmp_path), "timeoutMs": WAIT_S_MAX * 1000}
-            argument |= {"pid": two.pid}
+            argument |= {"pid": two.pid, "hidden": hidden}
             options = {"width": 390, "allowed_errors": ("401", "403", "404", "net::ERR_", gitea.host)}
-            chromium.visit(url, PRELUDE + WRITER, argument, **options)
+            assert chromium.visit(url, PRELUDE + WRITER, argument, **options) == []
+            argument["run"] = wait_for_run(event="workflow_dispatch", awaits_approval=True)
+            link = one.client.issue_run_link(failed)["url"]
+            problems, buttons, text, statuses = chromium.visit(link, PRELUDE + READER, argument, **options)
+            assert (problems, buttons, statuses) == ([], [], [403, 403, 403, 404])
+            assert ("Round totals" in text, "hidden" in text) == (True, False)
+            badge = run_command(one, "workflow", "link", "--badge", "shop").strip()
+            assert 'aria-label="CI: running"' in httpx.get(badge, trust_env=False).text
