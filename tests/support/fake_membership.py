@@ -27,6 +27,7 @@ class FakeMembership:
         self.calls: list[tuple[object, ...]] = []
         self.can_invite = self.draining = False
         self.members = {"laptop", "desk"}
+        self.roles: dict[str, tuple[str, ...]] = {}
         self.warning_text = ""
         self.voters = VotersView((VoterView(PEER, "desk", True),), has_quorum=True, named=False)
         self.held_tasks: list[HeldTaskView] = []
@@ -39,11 +40,14 @@ class FakeMembership:
         return RemovalView(PEER, name, SECRETS, 2, ("attic",))
 
     async def replace(self, name: str, since: str, reason: str) -> ReplacementView:
-        return ReplacementView("coterie2Word", "2026-12-30T00:00:00Z", await self.remove(name, since, reason))
+        roles = self.roles.get(name, ())
+        removal = await self.remove(name, since, reason)
+        return ReplacementView("coterie2Word", "2026-12-30T00:00:00Z", removal, roles if "vouch" in roles else ())
 
     async def set_roles(self, name: str, roles: tuple[str, ...]) -> RolesView:
         self._require_member(name)
         self.calls.append(("role", name, roles))
+        self.roles[name] = tuple(sorted(roles))
         return RolesView(PEER, name, tuple(sorted(roles)), self.can_invite and "admin" in roles)
 
     async def name_successor(self, name: str) -> HeirView:

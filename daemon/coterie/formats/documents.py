@@ -194,6 +194,7 @@ class ReplacementDocument(TypedDict):
     token: str
     expires_at: str
     removal: RemovalDocument
+    roles_to_set: NotRequired[list[str]]
     schema: Literal["coterie.replacement/1"]
 
 

@@ -92,3 +92,10 @@ async def test_every_operation_rejects_an_unknown_member(autojump_clock: MockClo
     ):
         with pytest.raises(NotFound):
             await call()
+
+
+async def test_replace_names_the_role_that_no_invitation_can_grant(
+    autojump_clock: MockClock, membership: Service, member: str
+) -> None:
+    await membership.set_roles(member, ("vouch", "work"))
+    assert (await membership.replace(member, "", "")).roles_to_set == ("vouch", "work")

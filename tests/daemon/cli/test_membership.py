@@ -50,6 +50,11 @@ def test_replace_prints_a_token_and_the_secrets_to_rotate(cli: Cli, membership: 
     assert membership.calls == [("remove", "laptop", "", "")]
 
 
+def test_replace_says_how_to_restore_the_role_vouch(cli: Cli) -> None:
+    cli("peer", "role", "laptop", "vouch", "work")
+    assert "coterie peer role laptop vouch work" in cli("peer", "replace", "laptop", "--yes").err
+
+
 def test_removal_requires_confirmation(cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO(""))
     for command in (("peer", "remove", "laptop"), ("leave",)):

@@ -1,5 +1,6 @@
 """`coterie peer remove`, `peer role`, `peer heir` and `coterie leave`: manage members and their roles."""
 
+import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -67,6 +68,9 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     removal = document["removal"]
     print_message(f"removed {removal['name']}")
     print_message(f"on the new machine, before {document['expires_at']}: coterie join -d TOKEN")
+    if roles := document.get("roles_to_set"):
+        command = shlex.join(("coterie", "peer", "role", removal["name"], *roles))
+        print_message(f"an invitation cannot grant `vouch`; once the machine has joined, run here: {command}")
     _warn_outdated_members(removal)
     _print_exposed_secrets(removal, print_message)
 

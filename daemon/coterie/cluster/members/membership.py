@@ -101,7 +101,8 @@ class MembershipService:
         labels = self._replica.members.get_invited_labels(member)
         invitation = self.invite(tuple(sorted(record.roles - {"vouch"})), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
-        return ReplacementView(invitation.token, invitation.expires_at, removal)
+        roles_to_set = tuple(sorted(record.roles)) if "vouch" in record.roles else ()
+        return ReplacementView(invitation.token, invitation.expires_at, removal, roles_to_set)
 
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:
         """Replace the roles of a member. May raise UserError."""

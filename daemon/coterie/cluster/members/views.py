@@ -42,6 +42,8 @@ class ReplacementView:
     token: str
     expires_at: str
     removal: RemovalView
+    roles_to_set: tuple[str, ...] = ()
+    """The roles to set once the machine has joined, if the member had `vouch`, which no invitation can grant."""
     schema: Literal["coterie.replacement/1"] = "coterie.replacement/1"
 
 
