@@ -84,7 +84,8 @@ class WebHarness:
         repositories = SimpleNamespace(list_repositories=self._list_repositories)
         services = (self.service, self.overview, self.links, self.node.registry, repositories, self.people)
         backend = Backend(self.member.replica, *services, has_sign_in)
-        self.app = build_web_server(config, backend).build_app(self._forward)
+        self.server = build_web_server(config, backend)
+        self.app = self.server.build_app(self.forward)
         self.browser = httpx.AsyncClient(
             transport=httpx.ASGITransport(self.app), base_url=URL, headers={"origin": URL}, trust_env=False
         )
@@ -94,7 +95,7 @@ class WebHarness:
         services = ApiServices(overview=self.overview)
         return create_app(self.service, services, Uploads(self.service.data_dir / "incoming", 1), "0")
 
-    async def _forward(self, scope, receive, send) -> None:
+    async def forward(self, scope, receive, send) -> None:
         self.forwarded.append(scope["path"])
         await self._api(scope, receive, send)
 

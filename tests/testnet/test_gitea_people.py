@@ -62,6 +62,9 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
             assert await comment("/coterie rerun") == "+1"
             assert [op.person for op in harness.list_submits()] == [None, people["bob"]]
 
+            gitea.request("PATCH", "/admin/users/reader", {"login_name": "reader", "prohibit_login": True})
+            assert await harness.people.fetch_permission(people["reader"], view.id) == "none"
+
             counts = []
             for is_enabled in (True, False):
                 await harness.service.add(f"{gitea.url}/acme/app", "", "", None, comment_commands=is_enabled)

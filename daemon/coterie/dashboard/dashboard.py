@@ -114,26 +114,46 @@ class Dashboard:
 class DashboardServer(HttpServer):
     """HTTP server for a port that untrusted clients can reach.
 
-    Unauthenticated connections cannot crowd out authenticated ones: above a limit, the oldest are dropped.
+    Unauthenticated connections cannot crowd out authenticated ones: above its limit, each kind drops its oldest.
     """
 
     name = "the dashboard"
     connections_max = 256  # Browsers open up to six connections, shared by all tabs.
 
-    def __init__(self, app: Application, unauthenticated_max: int) -> None:
+    def __init__(self, app: Application, unauthenticated_max: int, authenticated_max: int = connections_max) -> None:
         super().__init__(app)
-        self._unauthenticated_max = unauthenticated_max
-        self._unauthenticated: dict[HttpConnection, None] = {}
+        self._unauthenticated = _ConnectionPool(unauthenticated_max)
+        self._authenticated = _ConnectionPool(authenticated_max)
 
     async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve a connection, counting it as unauthenticated until it presents a session."""
-        self._unauthenticated[connection] = None
-        if len(self._unauthenticated) > self._unauthenticated_max:
-            oldest = next(iter(self._unauthenticated))
-            del self._unauthenticated[oldest]
-            oldest.abort()
-        ON_AUTHENTICATED.set(lambda: self._unauthenticated.pop(connection, None))
+
+        def promote() -> None:
+            if self._unauthenticated.discard(connection):
+                self._authenticated.add(connection)
+
+        self._unauthenticated.add(connection)
+        ON_AUTHENTICATED.set(promote)
         try:
             await super().handle_connection(connection)
         finally:
-            self._unauthenticated.pop(connection, None)
+            self._unauthenticated.discard(connection)
+            self._authenticated.discard(connection)
+
+
+class _ConnectionPool:
+    """Aborts its oldest connection when it exceeds `size_max`."""
+
+    def __init__(self, size_max: int) -> None:
+        self._size_max = size_max
+        self._connections: dict[HttpConnection, bool] = {}
+
+    def add(self, connection: HttpConnection) -> None:
+        self._connections[connection] = True
+        if len(self._connections) > self._size_max:
+            self.discard(oldest := next(iter(self._connections)))
+            oldest.abort()
+
+    def discard(self, connection: HttpConnection) -> bool:
+        """Return whether the connection was in the pool."""
+        return self._connections.pop(connection, False)

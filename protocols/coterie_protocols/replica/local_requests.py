@@ -33,7 +33,7 @@ from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.approval import format_decision
 from coterie_protocols.scheduling.chains import OutdatedTransition
-from coterie_protocols.scheduling.notes import is_pause_note
+from coterie_protocols.scheduling.notes import SIGN_OUTS_TOPIC_PREFIX, is_pause_note
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.reruns import get_reused_results
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
@@ -41,6 +41,7 @@ from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task_results import build_result_ops
+from coterie_protocols.scheduling.vouching import may_vouch
 from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
 from coterie_protocols.stimuli import (
     ApprovalDecided,
@@ -293,7 +294,10 @@ def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteW
 def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
     """Raise UserError if the local peer may not write the op, or if other peers would reject it."""
     role: Role = "work" if is_pause_note(op) else "submit"
-    if not state.authority.has_role(me, role):
+    is_allowed = state.authority.has_role(me, role)
+    if isinstance(op, Note) and op.topic.startswith(SIGN_OUTS_TOPIC_PREFIX):
+        role, is_allowed = "vouch", may_vouch(me, state.authority)
+    if not is_allowed:
         raise NotAllowed(f"this peer does not have the {role} role", MISSING_ROLE_HINT)
     if isinstance(op, Cancel) and state.run(op.run) is None:
         raise NotFound(f"no run {op.run}", "see: coterie workflow list")

@@ -1,8 +1,9 @@
 """Tests that a run link shows one run, read-only, until it is revoked, and that a badge shows only a status."""
 
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -10,15 +11,18 @@ from starlette.responses import Response
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coterie.api.problems import RequestRejected
+from coterie.client.calls.client import Client
+from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.links import RunLinks
 from coterie.dashboard.web import limits
-from coterie.dashboard.web.routes import LINK_ROUTES, PERSON_ROUTES
+from coterie.dashboard.web.routes import LINK_DOWNLOAD_BYTES_MAX, LINK_ROUTES, PERSON_ROUTES
 from coterie_protocols.clock.ops import Note
-from coterie_protocols.errors import NotAllowed, UserError
+from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_URLS_TOPIC
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder, key
+from support.cli_runner import Cli
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
 from support.web_harness import APP, HIDDEN, WebHarness
 
@@ -57,8 +61,33 @@ async def test_links_work_behind_a_proxy_that_changes_the_prefix(tmp_path: Path,
         path = web.links.get_url(await web.push()).replace(URL, forwarded_prefix)
         script = (await fetch(web, path))[1].partition('<script type="module" src="/coterie')[2].partition('"')[0]
         assert "installRouter" in (await fetch(web, forwarded_prefix + script))[1]
-        assert (await web.browser.get(f"{path}/0")).headers["location"] == "jobs/build"
+        assert (await web.browser.get(f"{path}/0", headers={"accept": "text/html"})).headers["location"] == "jobs/build"
         assert (await fetch(web, f"{path}/9"))[0] == 404
+
+
+async def test_a_script_gets_the_end_of_a_log_as_plain_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    @asynccontextmanager
+    async def open_log(*_):
+        async def read():
+            yield b"\x1b]0;title\x07caf\xc3"
+            yield b"\xa9\n" + b"x" * LINK_DOWNLOAD_BYTES_MAX  # the machine that runs a job sends all of its log
+
+        async with aclosing(read()) as chunks:
+            yield chunks
+
+    monkeypatch.setattr(DaemonService, "open_log", open_log)
+    async with create_harness(tmp_path).start() as web:
+        status, text = await fetch(web, f"{web.links.get_url(await web.push())}/0")
+        assert (status, text[:6], len(text) <= LINK_DOWNLOAD_BYTES_MAX) == (200, "café\nx", True)
+
+
+async def test_an_unavailable_log_names_no_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DaemonService, "open_log", Mock(side_effect=TryLater("cannot dial attic at 10.0.0.7")))
+    async with create_harness(tmp_path).start() as web:
+        run = await web.push()
+        for path in ("logs/build", "lines/build"):
+            status, text = await fetch(web, f"{web.links.get_url(run)}/v1/workflows/{run}/{path}")
+            assert (status, "offline" in text, "attic" in text) == (503, True, False)
 
 
 async def test_a_run_link_grants_read_access_to_only_its_run(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -162,6 +191,13 @@ async def test_a_badge_shows_only_the_status_of_its_branch(tmp_path: Path) -> No
         assert await fetch(web, url) == rejection
 
 
+def test_the_command_prints_the_link_to_a_badge(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Client, "issue_badge_link", lambda _, *names: {"run": "", "url": "/".join((URL, *names))})
+    assert cli("workflow", "link", "--badge", "app", "--branch", "next").lines == [f"{URL}/app/next"]
+    for arguments in ("--badge app RUN", "--badge app --revoke", "--badge app --revoke-all", "RUN --branch next"):
+        assert cli("workflow", "link", *arguments.split()).code == 2
+
+
 async def test_a_flooded_link_does_not_affect_other_links(tmp_path: Path, mock_clock: MockClock) -> None:
     async with create_harness(tmp_path).start() as web:
         url, other = [f"{web.links.get_url(await web.push())}/session" for _ in range(2)]
@@ -183,9 +219,9 @@ async def test_responses_use_a_bounded_amount_of_memory_and_time(autojump_clock:
         started.append(argument)
         await trio.sleep_forever()
 
-    async def expect_busy(respond) -> None:
+    async def expect_busy(respond, client: str = "client") -> None:
         with pytest.raises(RequestRejected, match="busy"):
-            await budget.respond("client", respond, block)
+            await budget.respond(client, respond, block)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(budget.respond, "client", send_large, block)
@@ -195,7 +231,11 @@ async def test_responses_use_a_bounded_amount_of_memory_and_time(autojump_clock:
         nursery.cancel_scope.cancel()
     await budget.respond("client", send_large, AsyncMock())
     async with trio.open_nursery() as nursery:
-        for _ in range(limits.BUILDS_MAX + 1):
+        for _ in range(limits.BUILDS_MAX):
             nursery.start_soon(expect_busy, block)
+        await wait_all_tasks_blocked()
+        assert len(started) < 1 + limits.BUILDS_MAX, "one client leaves room for others"
+        for number in range(limits.BUILDS_MAX):
+            nursery.start_soon(expect_busy, block, str(number))
         await wait_all_tasks_blocked()
         assert len(started) == 1 + limits.BUILDS_MAX

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -15,12 +15,14 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from coterie.api.routes.application import create_app
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.repository_records import delete_repository, save_repository
+from coterie.cluster.views import ObstacleView
 from coterie.dashboard.web.routes import LINK_ROUTES, PERSON_ROUTES
 from coterie.dashboard.web.sessions import SESSION_S, PersonSessions
 from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import TryLater
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.notes import SIGN_OUTS_TOPIC_PREFIX
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder, key
@@ -250,6 +252,65 @@ async def test_signing_out_invalidates_copies_of_the_cookie(tmp_path: Path, auto
         )
         await web.sign_in()
         assert (await web.browser.get("/session")).status_code == 200
+
+
+@pytest.mark.parametrize(("roles", "status"), [(("work", "vouch"), 200), (("submit", "work"), 403)])
+async def test_a_sign_out_takes_effect_or_fails(
+    tmp_path: Path, autojump_clock: MockClock, roles: tuple[str, ...], status: int
+) -> None:
+    history = EventBuilder()
+    history.join(2)
+    history.set_roles(1, 2, *roles)
+    session = forge_session(WebHarness(tmp_path / "one", history), 1)
+    async with WebHarness(tmp_path / "two", history, 2).start() as web:
+        assert (await web.browser.post("/sign-out", headers=session)).status_code == status
+        assert (await web.browser.get("/session", headers=session)).status_code == (401 if status == 200 else 200)
+
+
+async def test_concurrent_sign_outs_are_recorded_once(web: WebHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    session, revoke, calls = forge_session(web, 1), PersonSessions.revoke, list[str]()
+
+    async def revoke_later(sessions: PersonSessions, cookie: str) -> None:
+        calls.append(cookie)
+        await wait_all_tasks_blocked()
+        await revoke(sessions, cookie)
+
+    monkeypatch.setattr(PersonSessions, "revoke", revoke_later)
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(lambda: web.browser.post("/sign-out", headers=session))
+    assert len(calls) == 1
+
+
+async def test_a_person_cannot_use_up_the_rate_limit_of_the_forge(
+    web: WebHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, lookup = await web.push(), AsyncMock(side_effect=[TryLater("the token was rejected"), ("build",)])
+    view = web.service.run(run)
+    waiting = replace(view, jobs=(replace(view.jobs[0], approvers=("team",)),))
+    monkeypatch.setattr(DaemonService, "run", lambda *_: waiting)
+    monkeypatch.setattr(RunQueries, "get_pending_approvals", lambda *_: [(SimpleNamespace(id="build"), None)])
+    monkeypatch.setattr(web.people, "list_approvable", lookup)
+    await web.sign_in()
+    for expected in (["team"], ["team", "you"], ["team", "you"]):
+        assert (await web.browser.get(f"/v1/workflows/{run}")).json()["jobs"][0]["approvers"] == expected
+    statuses = [(await web.browser.post(f"/v1/workflows/{run}/cancel")).status_code for _ in range(32)]
+    assert (statuses[29:], len(web.people.calls)) == ([200, 429, 429], 30)
+
+
+async def test_a_run_shows_no_policy_or_quota_of_a_machine(web: WebHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    view = web.service.run(await web.push())
+    job = replace(view.jobs[0], refused_by=(ObstacleView("secret policy", (), 1),), placement_note="secret rank")
+    monkeypatch.setattr(DaemonService, "run", lambda *_: replace(view, jobs=(job,), limits={"a": "secret quota"}))
+    await web.sign_in()
+    response = await web.browser.get(f"/v1/workflows/{view.run}")
+    assert (response.status_code, "secret " in response.text) == (200, False)
+
+
+async def test_deployments_are_found_under_a_former_name(web: WebHarness) -> None:
+    await save_repository(web.member.peer, replace(APP, name=f"{FORGE}/acme/shop", former_names=APP.name))
+    await web.sign_in()
+    assert (await web.browser.get("/v1/deployments", params={"repository": APP.name})).status_code == 200
 
 
 async def test_job_output_is_never_part_of_the_site(web: WebHarness, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,13 +21,14 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import REFUSED_AGE_S_MAX
 from coterie.forge.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
-from coterie.forge.app_manifest import ManifestFlow
+from coterie.forge.app_manifest import CreatedApp, ManifestFlow
 from coterie.forge.hosts import parse_host
 from coterie.forge.sync import listing
 from coterie.forge.sync.outages import find_alerts, find_outages
 from coterie.forge.tokens import build_token_url
 from coterie.monitoring.health_checks import HealthChecks
 from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
+from coterie.settings.settings import load_settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import UserError
@@ -113,6 +114,24 @@ async def test_the_manifest_flow_accepts_only_its_own_redirect(github: FakeForge
         )
     assert created.private_key == github.apps[created.id].export_key()
     assert (created.client_id, created.client_secret) == (f"Iv1.{created.id}", f"secret-{created.id}")
+
+
+def test_an_app_for_signing_in_is_written_to_the_settings(cli, tmp_path: Path, monkeypatch) -> None:
+    async def create(flow: ManifestFlow, *_) -> CreatedApp:
+        assert flow.callback_url == "https://ci.example.org/sign-in/callback"
+        return CreatedApp("7", "https://github.example/install", "key", "client", "secret")
+
+    monkeypatch.setattr(ManifestFlow, "run", create)
+    monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path))
+    config = tmp_path / "coterie.yaml"
+    command = ("github", "app", "--sign-in", "--config", str(config))
+    config.write_text("run_links: {url: https://ci.example.org/coterie}\n")
+    assert "without a path" in cli(*command).err
+    config.write_text("run_links: {url: https://CI.example.org}\n")
+    assert (result := cli(*command)).code == 0, result.err
+    sign_in = load_settings(config).run_links.sign_in
+    assert (sign_in.client_id, sign_in.client_secret_file.read_text()) == ("client", "secret")
+    assert sign_in.client_secret_file.stat().st_mode & 0o077 == 0
 
 
 async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harness, github) -> None:  # noqa: F811

@@ -7,6 +7,7 @@ import math
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final
+from weakref import WeakValueDictionary
 
 import trio
 from starlette.datastructures import Headers
@@ -21,6 +22,7 @@ BURST_S: Final = 15.0
 """The number of seconds' worth of requests that may arrive at once."""
 BUILDS_MAX: Final = 4
 """The number of responses that are built at the same time."""
+CLIENT_BUILDS_MAX: Final = 2
 BUILD_S_MAX: Final = 30.0
 UNSENT_BYTES_MAX: Final = 16 * 1024 * 1024
 """The memory for large responses that clients have not read yet."""
@@ -36,6 +38,7 @@ class Budget:
         self._client_rate = RateLimiter(client_per_s, client_per_s * BURST_S)
         self._total_rate = RateLimiter(total_per_s, total_per_s * BURST_S)
         self._builds = trio.CapacityLimiter(BUILDS_MAX)
+        self._client_builds = WeakValueDictionary[str, trio.CapacityLimiter]()
         self._unsent_bytes = 0
 
     def admit(self, client: str) -> None:
@@ -47,10 +50,12 @@ class Budget:
     async def respond(self, client: str, respond: Callable[[Send], Awaitable[None]], send: Send) -> None:
         """Run `respond`, which must be safe to cancel. Raise RequestRejected if it needs too much time or memory."""
         slot, reserved_bytes = object(), 0
+        limiters = (self._client_builds.setdefault(client, trio.CapacityLimiter(CLIENT_BUILDS_MAX)), self._builds)
 
         def release_slot() -> None:
-            if slot in self._builds.statistics().borrowers:
-                self._builds.release_on_behalf_of(slot)
+            for limiter in limiters:
+                if slot in limiter.statistics().borrowers:
+                    limiter.release_on_behalf_of(slot)
 
         async def send_counted(message: Message) -> None:
             nonlocal reserved_bytes
@@ -70,7 +75,8 @@ class Budget:
 
         with trio.move_on_after(BUILD_S_MAX) as scope:
             try:
-                await self._builds.acquire_on_behalf_of(slot)
+                for limiter in limiters:
+                    await limiter.acquire_on_behalf_of(slot)
                 await respond(send_counted)
             finally:
                 release_slot()

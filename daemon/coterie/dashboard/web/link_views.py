@@ -1,11 +1,13 @@
 """What a run link shows of the API's views. Every field that is not listed here is emptied, including future ones."""
 
-from collections.abc import Collection, Iterable, Mapping
+import codecs
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Mapping
 from dataclasses import fields
 from typing import Any, Final
 
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.views import JobStepsView, RunView
+from coterie.formats.lines import strip_control_characters
 
 WITHHELD: Final = "this result was reused from a run whose links have been revoked"
 _RUN_FIELDS: Final = "run status conclusion workflow event placement submitted_at ended_at finality is_trial is_debug"
@@ -37,6 +39,15 @@ def show_steps(jobs: Iterable[JobStepsView], withheld: Collection[str]) -> list[
         for job in jobs
         if not any(is_part_of(job.id, other) for other in withheld)
     ]
+
+
+async def show_log(chunks: AsyncIterator[bytes], bytes_max: int) -> AsyncGenerator[bytes]:
+    """Yield up to `bytes_max` of a log, without the control characters that a terminal would interpret."""
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
+    async for chunk in chunks:
+        yield strip_control_characters(decoder.decode(chunk[:bytes_max])).encode()
+        if (bytes_max := bytes_max - len(chunk)) <= 0:
+            return
 
 
 def is_part_of(job: str, listed: str) -> bool:

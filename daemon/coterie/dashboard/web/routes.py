@@ -4,8 +4,9 @@ A `{run}` in a path must be the whole ID of a run that the viewer can see. Handl
 lists, counts and histories that they return consist of such runs only.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final, NamedTuple, TypeVar
 
@@ -27,9 +28,11 @@ from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import OutcomesView, OutcomeView, RegistrationsView, RepositoryOperations
 from coterie.dashboard.web import link_views
+from coterie.dashboard.web.forge_usage import ForgeUsage
 from coterie.dashboard.web.viewers import Viewer
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.repositories.names import build_name_prefix
+from coterie.peer.fetch_server import closing
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import NotAllowed, NotFound
 from coterie_protocols.identity import PeerId
@@ -58,6 +61,7 @@ class Backend:
     repositories: RepositoryOperations
     people: PersonActions
     has_sign_in: bool
+    forge_usage: ForgeUsage = field(default_factory=ForgeUsage)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +87,10 @@ class Call:
     def list_repositories(self, ids: frozenset[str]) -> list[Repository]:
         return [repository for repository in self.backend.replica.coterie.repositories if repository.id in ids]
 
+    def list_names(self, ids: frozenset[str]) -> list[str]:
+        """Return the current and the former names of repositories. Runs keep the name that they started under."""
+        return [name for item in self.list_repositories(ids) for name in (item.name, *item.former_names.split())]
+
     async def read_body(self, model: type[T]) -> T:
         try:
             return TypeAdapter(model).validate_json(await self.request.body())
@@ -101,6 +109,8 @@ async def respond(backend: Backend, api: Application, viewer: Viewer, request: R
             call = Call(backend, api, viewer, request, parameters.get("run", ""), parameters.get("job", ""))
             if "run" in parameters and not call.can_see(call.run):
                 raise NotFound("this run does not exist, has expired, or is not visible to you")
+            if method == "POST":
+                backend.forge_usage.admit_action(call.person)
             return await handle(call)
     raise NotFound("this route is not available here")
 
@@ -110,17 +120,17 @@ async def _forward(call: Call) -> Application:
 
 
 async def _forward_for_repository(call: Call) -> Application:
-    names = {repository.name.lower() for repository in call.list_repositories(call.viewer.readable)}
+    names = {name.lower() for name in call.list_names(call.viewer.readable)}
     if not {name.lower() for name in call.request.query_params.getlist("repository") or [""]} <= names:
         raise NotFound("this repository does not exist, or is not visible to you")
     return call.api
 
 
 async def _get_session(call: Call) -> Application:
-    viewer, writable = call.viewer, call.list_repositories(call.viewer.writable)
+    viewer = call.viewer
     document = {
         "person": viewer.person and viewer.person.login,
-        "writable": [name for repository in writable for name in (repository.name, *repository.former_names.split())],
+        "writable": call.list_names(viewer.writable),
         "is_incomplete": viewer.is_incomplete,
         "has_sign_in": call.backend.has_sign_in,
     }
@@ -164,20 +174,31 @@ async def _forward_linked_log(call: Call) -> Application:
 
 async def _download_linked_log(call: Call) -> Application:
     daemon, job = call.backend.daemon, _find_linked_job(call)
-    return StreamResponse(lambda: daemon.open_log(call.run, job, None, -LINK_DOWNLOAD_BYTES_MAX, False), "text/plain")
+
+    @asynccontextmanager
+    async def open_text() -> AsyncGenerator[AsyncIterator[bytes]]:
+        async with daemon.open_log(call.run, job, None, -LINK_DOWNLOAD_BYTES_MAX, False) as log, closing(log) as chunks:
+            yield link_views.show_log(chunks, LINK_DOWNLOAD_BYTES_MAX)
+
+    return StreamResponse(open_text, "text/plain")
 
 
 async def _get_run(call: Call) -> Application:
-    """Return a run without the machines' quotas and ranks, but with the names of the machines that it mentions."""
-    run, name_of = call.backend.daemon.run(call.run), call.backend.replica.members.get_name
-    is_waiting = any(job.approvers for job in run.jobs)
-    approvable = await call.backend.people.list_approvable(call.person, call.run) if is_waiting else ()
+    """Return a run without the machines' policies, quotas and ranks, but with the names of those that it mentions."""
+    backend, replica = call.backend, call.backend.replica
+    run, name_of, stored = backend.daemon.run(call.run), replica.members.get_name, replica.runs.get(RunId(call.run))
+    assert stored is not None, "the viewer can see it"
+    approvable = await backend.forge_usage.list_approvable(backend.people, replica, call.person, stored)
     jobs = tuple(
-        replace(job, placement_note="", approvers=job.approvers + (SIGNED_IN_APPROVER,) * (job.id in approvable))
+        replace(
+            job,
+            placement_note="",
+            refused_by=(),
+            approvers=job.approvers + (SIGNED_IN_APPROVER,) * (job.id in approvable),
+        )
         for job in run.jobs
     )
-    rejecting = (peer for job in jobs for obstacle in job.refused_by for peer in obstacle.peers)
-    peers = filter(None, (run.submitter, run.cancelled_by, *(job.peer for job in jobs), *rejecting))
+    peers = filter(None, (run.submitter, run.cancelled_by, *(job.peer for job in jobs)))
     document = to_jsonable_python(replace(run, jobs=jobs, limits={}, warnings=(), missing_voters=()))
     return build_json_response(document | {"machines": {peer: name_of(PeerId(peer)) for peer in peers}})
 

@@ -12,13 +12,13 @@ import trio
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from coterie.api.guard import WARNING_HEADER, Application, Message, Receive, RequestGuard, Scope, Send
-from coterie.api.problems import RequestRejected
+from coterie.api.guard import WARNING_HEADER, Application, Message, Receive, RequestGuard, Scope, Send, send_problem
+from coterie.api.problems import MEDIA_TYPE, RequestRejected, build_problem, encode_problem
 from coterie.cluster.overview.run_index import restrict_runs
 from coterie.cluster.runs.links import name_badge
 from coterie.dashboard.dashboard import DashboardServer
 from coterie.dashboard.files import ASSETS_PATH, StaticFiles
-from coterie.dashboard.guard import API_HEADERS, API_PREFIX, PAGE_HEADERS, with_headers
+from coterie.dashboard.guard import API_HEADERS, API_PREFIX, ON_AUTHENTICATED, PAGE_HEADERS, with_headers
 from coterie.dashboard.pages import CACHE_IMMUTABLE, SESSION_PATH, build_file_response
 from coterie.dashboard.web import routes
 from coterie.dashboard.web.badges import CACHE_S, Badges
@@ -26,11 +26,13 @@ from coterie.dashboard.web.limits import Budget
 from coterie.dashboard.web.sign_in import SignIn
 from coterie.dashboard.web.viewers import Viewer
 from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
-from coterie_protocols.errors import NotFound
+from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.names import RunId
 
-CONNECTIONS_MAX: Final = DashboardServer.connections_max - 1
-"""One more connection displaces the oldest."""
+CONNECTIONS_MAX: Final = 192
+"""The limit for people, and separately for all other clients. One more connection displaces the oldest of its kind."""
+CLOSING_CONNECTIONS_MAX: Final = 32
+"""The room for displaced connections whose handlers have not returned yet."""
 BODY_BYTES_MAX: Final = 64 * 1024
 RECHECK_S: Final = 30.0
 """How often the viewer of an open stream or download is authorized again."""
@@ -39,11 +41,17 @@ _LINK: Final = re.compile(r"/runs/(?P<run>[a-z0-9]{1,128})/(?P<token>[A-Za-z0-9]
 _BADGE: Final = re.compile(r"/badges/(?P<repository>[0-9a-f]{1,64})/(?P<token>[A-Za-z0-9]{1,128})\.svg\Z")
 _ASSET: Final = re.compile(rf"{ASSETS_PATH}[0-9a-f]+/[\w./-]+\.\w+\Z")
 _INVALID_LINK: Final = "this link is invalid or has been revoked"
+_UNAVAILABLE: Final = "the server is busy, or this data has expired or is on a machine that is offline"
 _BADGE_HEADERS: Final = {"cache-control": f"max-age={CACHE_S}", "cross-origin-resource-policy": "cross-origin"}
 
 Authenticate = Callable[[], Awaitable[Viewer | None]]
 
 log = structlog.get_logger(__name__)
+
+
+class _Listener(DashboardServer):
+    name = "run links"
+    connections_max = 2 * CONNECTIONS_MAX + CLOSING_CONNECTIONS_MAX
 
 
 class WebServer:
@@ -65,21 +73,30 @@ class WebServer:
         except OSError as error:
             log.warning("cannot serve run links", address=self._address, reason=error.strerror)
             return
-        await DashboardServer(self.build_app(api), CONNECTIONS_MAX).run(listeners)
+        await self.serve(api, listeners)
+
+    async def serve(self, api: Application, listeners: list[trio.SocketListener]) -> None:
+        """Serve on open listeners until cancelled."""
+        await _Listener(self.build_app(api), CONNECTIONS_MAX, CONNECTIONS_MAX).run(listeners)
 
     def build_app(self, api: Application) -> Application:
         guard = RequestGuard(partial(self._serve, api), frozenset(), {}, body_bytes_max=BODY_BYTES_MAX)
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            await guard(scope, receive, partial(_send_with_defaults, send))
+            send = partial(_send_with_defaults, send)
+            if (
+                scope.get("http_version") == "2"
+            ):  # its streams would multiply the limits that follow from CONNECTIONS_MAX
+                rejection = RequestRejected(HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, "use HTTP/1.1")
+                await send_problem(receive, send, build_problem(rejection))
+            else:
+                await guard(scope, receive, send if scope.get("method") == "POST" else _hide_outages(send))
 
         return app
 
     async def _serve(self, api: Application, scope: Scope, receive: Receive, send: Send) -> None:
         request, path, sign_in = Request(scope, receive), scope["path"], self._sign_in
         is_read = request.method in ("GET", "HEAD")
-        if scope["http_version"] == "2":  # its streams would multiply the limits that follow from CONNECTIONS_MAX
-            raise RequestRejected(HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, "use HTTP/1.1")
         if not path.startswith(API_PREFIX) and (link := _LINK.search(path)):
             await self._serve_link(api, request, link, send)
         elif is_read and (badge := _BADGE.search(path)):
@@ -127,6 +144,10 @@ class WebServer:
             self._link_budget.admit(run)
             if found is None or not (jobs := self._backend.daemon.run(run).jobs[int(rest[1:]) :]):
                 raise NotFound("this log does not exist yet, or has expired")
+            if "text/html" not in request.headers.get("accept", ""):  # a script gets the text instead of the page
+                scope = {**request.scope, "method": "GET", "path": f"/v1/workflows/{run}/logs/{jobs[0].id}"}
+                await self._serve_data(api, Request(scope, request.receive), authenticate, send)
+                return
             target = f"jobs/{quote(jobs[0].id, safe='')}"
         elif found is not None and (viewer := await self._find_person(request)) and viewer.can_see(found):
             target = f"/runs/{run}{quote(rest)}"
@@ -160,6 +181,8 @@ class WebServer:
         client = viewer.person.id if viewer.person else viewer.linked_run
         budget = self._person_budget if viewer.person else self._link_budget
         budget.admit(client)
+        if viewer.person:
+            ON_AUTHENTICATED.get(lambda: None)()
 
         async def respond(send: Send) -> None:
             with restrict_runs(viewer.can_see):
@@ -183,6 +206,22 @@ class WebServer:
 
 def _is_data(path: str) -> bool:
     return path == SESSION_PATH or path.startswith(API_PREFIX)
+
+
+def _hide_outages(send: Send) -> Send:
+    """Replace every response with status 503, because the daemon's explanations name machines and their addresses."""
+    is_replaced = False
+
+    async def send_filtered(message: Message) -> None:
+        nonlocal is_replaced
+        if message["type"] == "http.response.start" and message["status"] == HTTPStatus.SERVICE_UNAVAILABLE:
+            is_replaced, body = True, encode_problem(build_problem(TryLater(_UNAVAILABLE, "try again later")))
+            await send({**message, "headers": Response(body, media_type=MEDIA_TYPE).raw_headers})
+            await send({"type": "http.response.body", "body": body})
+        elif not is_replaced:
+            await send(message)
+
+    return send_filtered
 
 
 async def _send_with_defaults(send: Send, message: Message) -> None:

@@ -8,6 +8,7 @@ from http import HTTPStatus
 from typing import Final
 
 import structlog
+import trio
 from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 
@@ -38,6 +39,7 @@ class SignIn:
     sessions: PersonSessions
     permissions: PermissionCache
     _budget: Budget = field(default_factory=partial(Budget, SIGN_INS_PER_S, SIGN_INS_PER_S))
+    _sign_out_lock: trio.Lock = field(default_factory=trio.Lock)
 
     def find_person(self, request: Request) -> Person | None:
         return self.sessions.verify(self._get_cookie(request, _SESSION_COOKIE))
@@ -68,8 +70,9 @@ class SignIn:
         return self._set_cookie(response, _SESSION_COOKIE, session, SESSION_S)
 
     async def sign_out(self, request: Request) -> Response:
-        if self.find_person(request) is not None:
-            await self.sessions.revoke(self._get_cookie(request, _SESSION_COOKIE))
+        async with self._sign_out_lock:  # concurrent requests with one cookie would each add an event to the clock
+            if self.find_person(request) is not None:
+                await self.sessions.revoke(self._get_cookie(request, _SESSION_COOKIE))
         return self._set_cookie(JSONResponse({}), _SESSION_COOKIE, "", 0)
 
     def require_same_origin(self, request: Request) -> None:

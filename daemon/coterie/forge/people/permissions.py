@@ -40,7 +40,8 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
     if response is None:
         return "none"
     with response.read() as document:
-        if str(document["user"]["id"]) != person.id:
+        # Gitea and Forgejo reveal `prohibit_login` only to the site's administrators.
+        if str(document["user"]["id"]) != person.id or document["user"].get("prohibit_login"):
             return "none"
         permission = _PERMISSIONS.get(document["permission"], "none")
     if api.host.kind == "github" or permission == "write":
