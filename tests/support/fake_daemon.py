@@ -14,6 +14,7 @@ from coterie.api.server import serve
 from coterie.api.services import ApiServices
 from coterie.api.socket_file import open_control_socket
 from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.steps import strip_summaries
 from coterie.cluster.shared_blobs import SharedBlobs
@@ -23,14 +24,10 @@ from coterie.cluster.views import (
     ClockView,
     CopiesView,
     EnvironmentView,
-    FormerMemberView,
-    InviteView,
     IsolationView,
     JobStepsView,
     JobView,
-    MemberView,
     RunView,
-    SharedInvitationView,
     StatusView,
     ValueView,
     VerifyView,

@@ -27,7 +27,8 @@ RESPONSES = {
     "coterie.api.routes.machine": "ServedJobsView",
     "coterie.api.routes.network": "NetworkView TriesView",
     "coterie.api.routes.blobs": "BlobView",
-    "coterie.cluster.members.views": "RemovalView ReplacementView RolesView HeirView DrainView RecoveryView",
+    "coterie.cluster.members.views": "MembersView InviteView "
+    "RemovalView ReplacementView RolesView HeirView DrainView RecoveryView",
     "coterie.cluster.runs.links": "RunLinkView",
     "coterie.cluster.members.voters": "VotersView",
     "coterie.cluster.overview.insights.views": "HistoriesView DeploymentsView PendingDeploymentsView TimingsView",
@@ -36,8 +37,8 @@ RESPONSES = {
     "coterie.cluster.triggers.migration_views": "MigrationView",
     "coterie.cluster.triggers.polling_views": "AppKeyHoldersView DiscoveryView",
     "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",
-    "coterie.cluster.views": "RunsView RunStepsView ArtifactsView MembersView ClockView StatusView VerifyView "
-    "CopiesView InviteView ValuesView EnvironmentsView",
+    "coterie.cluster.views": "RunsView RunStepsView ArtifactsView ClockView StatusView VerifyView "
+    "CopiesView ValuesView EnvironmentsView",
     "coterie.engine.service.views": "ExecutionView StepsView ExplanationView MetricsView",
     "coterie.monitoring.health_checks": "ChecksView",
     "coterie.monitoring.notifications.views": "NotificationsView NotificationTestView",

@@ -15,6 +15,7 @@ from coterie.cluster.diagnosis.authority import describe_unsafe_members
 from coterie.cluster.interface import Values
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
+from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.approvals import EnvironmentService, decide_approvals, find_runs_awaiting_approval
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
@@ -33,14 +34,10 @@ from coterie.cluster.views import (
     ArtifactView,
     ClockView,
     CopiesView,
-    FormerMemberView,
-    InviteView,
     IsolationView,
     JobStepsView,
     KeptView,
-    MemberView,
     RunView,
-    SharedInvitationView,
     StatusView,
     VerifyView,
 )

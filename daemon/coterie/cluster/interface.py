@@ -5,19 +5,16 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import Literal, Protocol
 
+from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
     CopiesView,
     EnvironmentView,
-    FormerMemberView,
-    InviteView,
     IsolationView,
     JobStepsView,
-    MemberView,
     RunView,
-    SharedInvitationView,
     StatusView,
     ValueView,
     VerifyView,

@@ -14,22 +14,12 @@ from coterie.cluster.diagnosis.approvers import (
 from coterie.cluster.diagnosis.authority import explain_authority, list_authority_warnings, name_initiators
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
+from coterie.cluster.members.views import CapacityView, GpuView, MemberView
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
 from coterie.cluster.runs.job_names import name_tasks
 from coterie.cluster.runs.reuse import describe_reuse
-from coterie.cluster.views import (
-    RUN_CHARS_SHOWN,
-    AttemptView,
-    CapacityView,
-    ClockView,
-    GpuView,
-    JobStatus,
-    JobView,
-    MemberView,
-    PersonView,
-    RunView,
-)
+from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, ClockView, JobStatus, JobView, PersonView, RunView
 from coterie.formats.short_names import match_named_jobs
 from coterie.peer.fork_requests import find_rerun_refusal
 from coterie.ports.network import KnownPeer

@@ -277,90 +277,6 @@ class ArtifactsView:
 
 
 @dataclass(frozen=True, slots=True)
-class GpuView:
-    """A graphics card. `memory` is in bytes, or 0 if it is unknown."""
-
-    model: str
-    memory: int
-
-
-@dataclass(frozen=True, slots=True)
-class CapacityView:
-    """The resources of a machine, and the amounts that its running jobs reserve. Sizes are in bytes.
-
-    `job_cpus` and `job_memory` are the most that one job may request. `load_percent` is the load average per CPU.
-    """
-
-    cpus: float
-    cpus_reserved: float
-    job_cpus: float
-    memory: int
-    memory_reserved: int
-    job_memory: int
-    disk_free: int
-    gpus: tuple[GpuView, ...]
-    gpus_reserved: int
-    load_percent: int
-
-
-@dataclass(frozen=True, slots=True)
-class MemberView:
-    """A member of the coterie, as seen by this peer.
-
-    `seen_s` is the age of its last heartbeat, and persists across restarts. `reached_at` is the address at which this
-    peer last reached it, or null if all connections were inbound. `ahead_s` is how far its wall clock was ahead of this
-    peer's when it last announced an event that it wrote; it is reset when this daemon restarts. A `draining` member
-    finishes its running tasks and claims no new ones. `paused` is the reason why its `pause` setting stops it from
-    claiming jobs, if it does. `capacity` is null if the member has not announced it.
-    """
-
-    peer: str
-    name: str
-    roles: tuple[str, ...]
-    labels: tuple[str, ...]
-    slots: int
-    free: int
-    state: Literal["self", "alive", "suspect", "gone", "unknown"]
-    connected: bool
-    seen_s: float | None
-    addresses: tuple[str, ...]
-    reached_at: str | None = None
-    ahead_s: float | None = None
-    draining: bool = False
-    paused: str = ""
-    capacity: CapacityView | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class SharedInvitationView:
-    """An invitation for `uses` machines that admitted more during a network partition. All of them remain members."""
-
-    uses: int
-    members: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class FormerMemberView:
-    """A machine that left the coterie, or was removed by the member `by`."""
-
-    peer: str
-    name: str
-    by: str
-    at: str
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class MembersView:
-    """The members of the coterie, starting with the responding peer."""
-
-    members: tuple[MemberView, ...]
-    shared_invitations: tuple[SharedInvitationView, ...] = ()
-    former: tuple[FormerMemberView, ...] = ()
-    schema: Literal["coterie.members/1"] = "coterie.members/1"
-
-
-@dataclass(frozen=True, slots=True)
 class ClockView:
     """This peer's Merkle clock. `digest` is the state digest, and `frontier` maps each author to [seq, cid].
 
@@ -487,19 +403,6 @@ class VerifyView:
     blobs: int = 0
     damaged_blobs: int = 0
     schema: Literal["coterie.verify/1"] = "coterie.verify/1"
-
-
-@dataclass(frozen=True, slots=True)
-class InviteView:
-    """An invitation token and its permissions. `long_token` is the same invitation in the format of release 0.1.0."""
-
-    token: str
-    roles: tuple[str, ...]
-    labels: tuple[str, ...]
-    uses: int
-    expires_at: str
-    long_token: str = ""
-    schema: Literal["coterie.invite/1"] = "coterie.invite/1"
 
 
 @dataclass(frozen=True, slots=True)

@@ -173,6 +173,72 @@ class BlobDocument(TypedDict):
     schema: Literal["coterie.blob/1"]
 
 
+class GpuDocument(TypedDict):
+    model: str
+    memory: int
+
+
+class CapacityDocument(TypedDict):
+    cpus: float
+    cpus_reserved: float
+    job_cpus: float
+    memory: int
+    memory_reserved: int
+    job_memory: int
+    disk_free: int
+    gpus: list[GpuDocument]
+    gpus_reserved: int
+    load_percent: int
+
+
+class MemberDocument(TypedDict):
+    peer: str
+    name: str
+    roles: list[str]
+    labels: list[str]
+    slots: int
+    free: int
+    state: Literal["self", "alive", "suspect", "gone", "unknown"]
+    connected: bool
+    seen_s: float | None
+    addresses: list[str]
+    reached_at: NotRequired[str | None]
+    ahead_s: NotRequired[float | None]
+    draining: NotRequired[bool]
+    paused: NotRequired[str]
+    capacity: NotRequired[CapacityDocument | None]
+
+
+class SharedInvitationDocument(TypedDict):
+    uses: int
+    members: list[str]
+
+
+class FormerMemberDocument(TypedDict):
+    peer: str
+    name: str
+    by: str
+    at: str
+    reason: str
+
+
+class MembersDocument(TypedDict):
+    members: list[MemberDocument]
+    shared_invitations: NotRequired[list[SharedInvitationDocument]]
+    former: NotRequired[list[FormerMemberDocument]]
+    schema: Literal["coterie.members/1"]
+
+
+class InviteDocument(TypedDict):
+    token: str
+    roles: list[str]
+    labels: list[str]
+    uses: int
+    expires_at: str
+    long_token: NotRequired[str]
+    schema: Literal["coterie.invite/1"]
+
+
 class ReadableSecretDocument(TypedDict):
     name: str
     environment: str
@@ -816,62 +882,6 @@ class ArtifactsDocument(TypedDict):
     schema: Literal["coterie.artifacts/1"]
 
 
-class GpuDocument(TypedDict):
-    model: str
-    memory: int
-
-
-class CapacityDocument(TypedDict):
-    cpus: float
-    cpus_reserved: float
-    job_cpus: float
-    memory: int
-    memory_reserved: int
-    job_memory: int
-    disk_free: int
-    gpus: list[GpuDocument]
-    gpus_reserved: int
-    load_percent: int
-
-
-class MemberDocument(TypedDict):
-    peer: str
-    name: str
-    roles: list[str]
-    labels: list[str]
-    slots: int
-    free: int
-    state: Literal["self", "alive", "suspect", "gone", "unknown"]
-    connected: bool
-    seen_s: float | None
-    addresses: list[str]
-    reached_at: NotRequired[str | None]
-    ahead_s: NotRequired[float | None]
-    draining: NotRequired[bool]
-    paused: NotRequired[str]
-    capacity: NotRequired[CapacityDocument | None]
-
-
-class SharedInvitationDocument(TypedDict):
-    uses: int
-    members: list[str]
-
-
-class FormerMemberDocument(TypedDict):
-    peer: str
-    name: str
-    by: str
-    at: str
-    reason: str
-
-
-class MembersDocument(TypedDict):
-    members: list[MemberDocument]
-    shared_invitations: NotRequired[list[SharedInvitationDocument]]
-    former: NotRequired[list[FormerMemberDocument]]
-    schema: Literal["coterie.members/1"]
-
-
 class ClockDocument(TypedDict):
     coterie: str
     heads: list[str]
@@ -961,16 +971,6 @@ class CopiesDocument(TypedDict):
     size_bytes: int
     sent_bytes: int
     schema: Literal["coterie.copies/1"]
-
-
-class InviteDocument(TypedDict):
-    token: str
-    roles: list[str]
-    labels: list[str]
-    uses: int
-    expires_at: str
-    long_token: NotRequired[str]
-    schema: Literal["coterie.invite/1"]
 
 
 class ValueDocument(TypedDict):

@@ -8,10 +8,11 @@ from typing import Final, Literal
 
 from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
 from coterie.cluster.interface import Daemon
+from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, MemberView, StatusView, ValueView
+from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.path_advice import Member

@@ -6,7 +6,8 @@ from dataclasses import dataclass, fields
 import httpx
 import pytest
 
-from coterie.cluster.views import JobView, MemberView, RunView
+from coterie.cluster.members.views import MemberView
+from coterie.cluster.views import JobView, RunView
 from support import fake_execution_api
 from support.executions_harness import make_shell_step, make_step, make_workflow_document, serve_executions
 from support.fake_execution_api import Document, FakeExecutionApi, serve_fake_execution_api

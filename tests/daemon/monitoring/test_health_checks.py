@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.value_store import ValueStore
 from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.cluster.triggers.views import RepositoryView, TriggerServices
-from coterie.cluster.views import MemberView
 from coterie.monitoring.health_checks import (
     HealthChecks,
     check_draining,

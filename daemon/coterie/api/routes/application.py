@@ -51,6 +51,7 @@ from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
 from coterie.cluster import views
 from coterie.cluster.interface import Daemon
+from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.monitoring.health_checks import HealthChecks
 from coterie.retention.views import KeepBody, KeptRunView
@@ -133,11 +134,11 @@ def _build_query_router(daemon: Daemon) -> APIRouter:
         """Return a summary of the daemon's state."""
         return build_json_response(daemon.get_status())
 
-    @router.get("/v1/members", **describe_response(views.MembersView))
+    @router.get("/v1/members", **describe_response(MembersView))
     async def members() -> Response:
         """List the members of the coterie, starting with this peer."""
         return build_json_response(
-            views.MembersView(daemon.list_members(), daemon.list_overused_invitations(), daemon.list_former_members())
+            MembersView(daemon.list_members(), daemon.list_overused_invitations(), daemon.list_former_members())
         )
 
     @router.get("/v1/clock", **describe_response(views.ClockView))
@@ -219,7 +220,7 @@ def _build_action_router(daemon: Daemon, uploads: Uploads) -> APIRouter:
         """Pin or unpin a run. All members retain the data of a pinned run indefinitely."""
         return build_json_response(await daemon.set_pinned(run, body.keep))
 
-    @router.post("/v1/invites", **describe_response(views.InviteView, 201))
+    @router.post("/v1/invites", **describe_response(InviteView, 201))
     async def invite(body: bodies.InviteBody) -> Response:
         """Create an invitation token."""
         return build_json_response(daemon.invite(body.roles, body.labels, body.uses, body.valid_s), 201)

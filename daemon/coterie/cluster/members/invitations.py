@@ -4,7 +4,7 @@ import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from coterie.cluster.views import InviteView
+from coterie.cluster.members.views import InviteView
 from coterie.network.addresses import CIRCUIT, extract_relay_id, is_public, split_multiaddr
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339

@@ -15,6 +15,7 @@ from coterie.cluster.members.views import (
     DrainView,
     HeirView,
     HeldTaskView,
+    InviteView,
     LeavingView,
     ReadableSecretView,
     RecoveryView,
@@ -25,7 +26,6 @@ from coterie.cluster.members.views import (
 from coterie.cluster.members.voters import VotersView, build_voters_view, change_voters
 from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.views import InviteView
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Role

@@ -12,6 +12,7 @@ from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.deleted_workflows import list_deleted_workflows
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
+from coterie.cluster.members.views import MemberView
 from coterie.cluster.overview.breakages import find_breakage, list_branch_runs
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.explanations import explain_run
@@ -35,7 +36,7 @@ from coterie.cluster.overview.views import (
     RunRowsView,
 )
 from coterie.cluster.triggers.views import RepositoryView
-from coterie.cluster.views import JobView, MemberView, RunView
+from coterie.cluster.views import JobView, RunView
 from coterie_protocols.identity import PeerId
 
 JOBS_SHOWN: Final = 100

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from coterie.cluster.views import JobStatus, MemberView, ObstacleView, PauseView
+from coterie.cluster.members.views import MemberView
+from coterie.cluster.views import JobStatus, ObstacleView, PauseView
 from coterie_protocols.scheduling.run import RunStatus
 
 
