@@ -8,14 +8,14 @@ from typing import Final
 import pytest
 import trio
 
-from coterie.cluster.runs.reuse import ResultFinder
+from coterie.cluster.runs.reuse import ResultFinder, prefer_providers
 from coterie_protocols.clock.ops import Cache, Rerun, RunFacts, RunId, Submit, TaskSpec
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.scheduling import reuse
 from coterie_protocols.scheduling.reruns import to_task_result
-from coterie_protocols.scheduling.reuse import Demand, digest_cache_name
+from coterie_protocols.scheduling.reuse import Demand, digest_cache
 from coterie_protocols.stimuli import TaskResult
 from simulation import machine as machine_module
 from simulation.checkers import CheckFailed, require
@@ -46,6 +46,7 @@ class Job:
     saves_cache: bool = False
     feeds_deployment: bool = False
     has_slow_sibling: bool = False
+    depends_on_machine: bool = False
     label: str = "any"
     delay_s: float = 10.0
     tree: str = ""
@@ -66,6 +67,10 @@ HISTORIES: Final = {
     "chain": (TESTED, Job(delay_s=AGE_S_MAX * 2 / 3), Job(delay_s=AGE_S_MAX * 2 / 3)),
     "other machine": (replace(TESTED, label="a"), Job(label="b")),
 }
+DIFFERENT_MACHINES: Final = {
+    f"platform {number}": (replace(TESTED, depends_on_machine=True), Job(depends_on_machine=True))
+    for number in range(6)
+}
 
 
 @dataclass
@@ -78,7 +83,7 @@ class World:
 
     async def play(self, tree: str) -> None:
         founder, previous = self.swarm.machines["founder"], RunId("")
-        for job in (replace(job, tree=tree) for job in HISTORIES[tree]):
+        for job in (replace(job, tree=tree) for job in (HISTORIES | DIFFERENT_MACHINES)[tree]):
             await trio.sleep(job.delay_s)
             self.jobs.append(job)
             provenance = replace(FETCHED, tree=tree, is_fork=job.is_fork)
@@ -88,7 +93,9 @@ class World:
             inputs, rerun = {"job": str(len(self.jobs) - 1)}, Rerun(previous, 2) if job.is_rerun else None
             op = Submit("ci", job.event, self.swarm.blob("founder"), None, inputs, 3.0, "job", "normal", 0, tasks)
             assert founder.peer is not None
-            previous = await founder.peer.submit(replace(op, facts=facts, rerun=rerun))
+            previous = await founder.peer.submit(
+                prefer_providers(replace(op, facts=facts, rerun=rerun), founder.replica)
+            )
 
     def check_reuse(self, name: str, job: Job, source: RunId) -> None:
         """The invariant."""
@@ -121,18 +128,20 @@ class World:
                     await trio.sleep(0.1)
                     return job.action_commit
 
-                demand = Demand({"tree": job.tree}, output_reader="deploy" if job.feeds_deployment else "")
+                inputs = {"tree": job.tree, "platform": name if job.depends_on_machine else ""}
+                demand = Demand(inputs, output_reader="deploy" if job.feeds_deployment else "")
                 lookup = ResultFinder(machine.replica, machine.blob_fetcher, machine.wall_ms).open(task)
                 if lookup and (match := (await lookup.find(demand, probe)).match):
                     world.check_reuse(name, job, match.run)
                     return replace(to_task_result(match.done), reuse=ReuseRecord("reused", match.run))
                 result = await super().run(task, log, report, store)
+                if job.saves_cache:
+                    store.add_cache(replace(BRANCH_CACHE, blob=task.plan))
                 world.ended_s[task.run] = job, name, world.swarm.medium.now()
                 record = ReuseRecord(
                     "ran",
                     inputs={**demand.inputs, "action": job.action_commit},
-                    restored=(BRANCH_CACHE.blob,) if job.restores_branch_cache else (),
-                    saved=(digest_cache_name(BRANCH_CACHE),) if job.saves_cache else (),
+                    restored=(digest_cache(BRANCH_CACHE),) if job.restores_branch_cache else (),
                 )
                 return replace(result, reuse=record)
 
@@ -159,8 +168,9 @@ def simulate(patch: pytest.MonkeyPatch, trees=tuple(HISTORIES), seed=0, faults=(
         check_final_state(swarm)
         for run in founder.replica.runs.all:
             replicas = [swarm.machines[name].replica.runs for name in WORKERS]
-            [record] = {repr(runs.get_result(runs.get(run.id), "test").op.reuse) for runs in replicas}
-            assert faults or ("reused" in record) != bool(swarm.journal.of(run.id, "test"))
+            record, *copies = (runs.get_result(runs.get(run.id), "test").op.reuse for runs in replicas)
+            assert all(copy == record for copy in copies)
+            assert faults or (record.state == "reused") != bool(swarm.journal.of(run.id, "test"))
 
     world.swarm.run(scene)
     return sorted(world.reused)
@@ -168,6 +178,10 @@ def simulate(patch: pytest.MonkeyPatch, trees=tuple(HISTORIES), seed=0, faults=(
 
 def test_only_the_identical_jobs_are_reused(monkeypatch: pytest.MonkeyPatch) -> None:
     assert simulate(monkeypatch) == ["chain", "merge"]
+
+
+def test_a_job_goes_to_the_machine_that_can_reuse_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert simulate(monkeypatch, tuple(DIFFERENT_MACHINES)) == sorted(DIFFERENT_MACHINES)
 
 
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 30))])

@@ -192,8 +192,16 @@ class RunningTasks:
         )
 
     def _find_artifacts(self, reader: RunId, name: str) -> tuple[Artifact, ...]:
-        """Return the artifacts of a run that `reader` may read, given its ID or the numeric ID that its steps see."""
+        """Return the artifacts of a run that `reader` may read, given its ID or the numeric ID that its steps see.
+
+        Raise UserError for another run that is tainted, since the reader may be privileged or may save a cache.
+        """
         run = self.replica.runs.find_for_job(reader, name, crosses_repositories=self.artifacts_across_repositories)
+        if run is not None and run.id != reader and self.replica.runs.is_tainted(run):
+            raise UserError(
+                f"run {name} reused the artifacts or outputs of another ref, so other runs cannot read its artifacts",
+                "rerun all of its jobs, and set COTERIE_REUSE: false in the env of its workflow",
+            )
         return () if run is None else self.replica.runs.get_artifacts(run)
 
     async def _execute(

@@ -19,6 +19,10 @@ class EarlierResults(Protocol):
     tree: str
     default_permissions: str
 
+    def is_tainted(self) -> bool:
+        """Return whether the task's run has reused artifacts or outputs of another ref by now."""
+        ...
+
     async def find(self, demand: Demand, probe: Probe) -> Verdict:
         """Decide, in limited time. If reuse `is_enabled`, the artifacts and step records of a match are then local."""
         ...

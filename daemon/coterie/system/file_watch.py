@@ -27,5 +27,5 @@ async def watch_for_open(path: Path) -> AsyncGenerator[Callable[[], bool] | None
         is_watched = libc.inotify_add_watch(descriptor, os.fsencode(path), _IN_OPEN) >= 0
         yield (lambda: bool(events.poll(0))) if is_watched else None
     finally:
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(os.close, descriptor)  # the kernel waits for an RCU grace period
+        # The kernel waits for an RCU grace period, which would add about 20 ms to every job.
+        trio.lowlevel.start_thread_soon(lambda: os.close(descriptor), lambda _: None)

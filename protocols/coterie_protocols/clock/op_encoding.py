@@ -260,6 +260,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"epoch": op.epoch} if op.epoch else {}),
         **({"order": op.order} if op.order else {}),
         **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),
+        **({"preferred": dict(op.preferred)} if op.preferred else {}),
         **({"forge": forge_order_to_value(op.forge_order)} if op.forge_order else {}),
         **person_to_fields(op.person),
     }

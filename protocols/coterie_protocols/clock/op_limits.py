@@ -46,7 +46,7 @@ def fit_to_limits(op: Op) -> Op:
             return replace(op, consumed={})
         case Done():
             op = replace(op, reason=truncate_reason(op.reason))
-            if op.reuse is not None and find_op_error(op):
+            if op.reuse is not None and not op.reuse.is_tainted and find_op_error(op):
                 op = replace(op, reuse=None)
             brief = tuple(replace(job, reason="") for job in op.jobs)
             failed = tuple(job for job in brief if job.status != "success")

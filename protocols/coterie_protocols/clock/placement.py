@@ -8,6 +8,7 @@ from coterie_protocols.names import Cid, PeerId
 LARGE_INPUT_BYTES: Final = 1024**2
 """The size from which a download can affect placement, and is worth sharing among the members that need it."""
 LARGE_INPUTS_MAX: Final = 32
+PREFERRED_MAX: Final = 64
 PASSED_OVER_MAX: Final = 3
 PASSED_OVER_REASON_CHARS_MAX: Final = 160
 

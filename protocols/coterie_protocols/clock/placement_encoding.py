@@ -7,6 +7,7 @@ from coterie_protocols.clock.placement import (
     LARGE_INPUTS_MAX,
     PASSED_OVER_MAX,
     PASSED_OVER_REASON_CHARS_MAX,
+    PREFERRED_MAX,
     LargeInput,
     PlacementRecord,
 )
@@ -34,6 +35,16 @@ def parse_large_inputs_untrusted(submit: Fields) -> tuple[LargeInput, ...]:
     """Parse the `large` of a submission. A malformed value counts as absent, because older peers ignore it."""
     try:
         return submit.items("large", LARGE_INPUTS_MAX, _parse_large_input)
+    except BadMessage:
+        return ()
+
+
+def parse_preferred_untrusted(submit: Fields) -> tuple[tuple[str, PeerId], ...]:
+    """Parse the `preferred` of a submission. A malformed value counts as absent, because older peers ignore it."""
+    try:
+        return tuple(
+            sorted((task, PeerId(peer)) for task, peer in submit.string_map("preferred", PREFERRED_MAX, 64).items())
+        )
     except BadMessage:
         return ()
 

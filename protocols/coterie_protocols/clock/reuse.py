@@ -21,8 +21,8 @@ class ReuseRecord:
     """`source` is the run whose result was reused, or would have been. Otherwise, `note` says why there was none.
 
     Only a job that ran has `inputs`, which maps each name to a digest, so a reused result is never reused in turn.
-    `restored` has the blobs of the caches that it restored, and `saved` has digests of the names of those that it
-    saved. `obstacle` says why later jobs cannot use its result.
+    `restored` has digests of the caches that it restored, and `obstacle` says why later jobs cannot use its result.
+    A reused result `is_tainted` if it brings artifacts, or outputs that other jobs receive, from another ref.
     """
 
     state: ReuseState
@@ -30,8 +30,8 @@ class ReuseRecord:
     note: str = ""
     inputs: Mapping[str, str] = field(default_factory=dict[str, str])
     restored: tuple[str, ...] = ()
-    saved: tuple[str, ...] = ()
     obstacle: str = ""
+    is_tainted: bool = False
 
 
 def reuse_to_value(record: ReuseRecord) -> dict[str, Value]:
@@ -41,7 +41,7 @@ def reuse_to_value(record: ReuseRecord) -> dict[str, Value]:
         "note": record.note[:TEXT_CHARS_MAX],
         "inputs": dict(record.inputs),
         "restored": [*record.restored],
-        "saved": [*record.saved],
+        "tainted": record.is_tainted,
         "obstacle": record.obstacle[:TEXT_CHARS_MAX],
     }
     return {name: item for name, item in value.items() if item}
@@ -60,7 +60,7 @@ def parse_reuse_untrusted(value: object) -> ReuseRecord | None:
             note=fields.optional_text("note", TEXT_CHARS_MAX) or "",
             inputs=fields.string_map("inputs", ITEMS_MAX, TEXT_CHARS_MAX),
             restored=fields.strings("restored", ITEMS_MAX),
-            saved=fields.strings("saved", ITEMS_MAX),
+            is_tainted=fields.raw("tainted") is True,
             obstacle=fields.optional_text("obstacle", TEXT_CHARS_MAX) or "",
         )
     except BadMessage:

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId, UntrustedOrigin
+from coterie_protocols.names import RELEASE_LABEL, Cid, PeerId, Placement, RunId, UntrustedOrigin
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
@@ -194,6 +194,8 @@ class Submit:
     It is the time of submission in Unix milliseconds, but always greater than that of any run that the submitter knew.
     """
     large_inputs: tuple[LargeInput, ...] = ()
+    preferred: tuple[tuple[str, PeerId], ...] = ()
+    """Task ids in ascending order, each with the member that should claim it first."""
     forge_order: ForgeOrder | None = None
     person: Person | None = None
     """The person who asked for this rerun or dispatch."""

@@ -209,11 +209,12 @@ class Candidates:
         return free.get(peer, 0) > 0 if tags is None else self.has_worker(peer, tags, free=True)
 
     def get_ranking(self, open_task: OpenTask) -> tuple[PeerId, ...]:
-        """Return the members with the `work` role, nearest first."""
+        """Return the members with the `work` role: the preferred one, and then the nearest first."""
         authority = self.state.authority
         if open_task.ranked_for is not authority:
             workers = [peer for peer in authority.members if authority.has_role(peer, "work")]
-            open_task.ranked_for, open_task.ranking = authority, tuple(rank(open_task.combined, workers))
+            ranking = sorted(rank(open_task.combined, workers), key=lambda peer: peer != open_task.preferred)
+            open_task.ranked_for, open_task.ranking = authority, tuple(ranking)
         return open_task.ranking
 
     def get_labels(self, peer: PeerId) -> frozenset[str]:

@@ -101,6 +101,7 @@ class Claimer:
             careful=run.submission.op.guarantee != "normal" and key[1] not in run.protected_tasks,
             facts=None if is_finished else self.candidates.get_task_facts(run, run.specs[key[1]]),
             tags=None if is_finished else get_worker_tags(run.submission.op),
+            preferred=dict(run.submission.op.preferred).get(key[1]) if attempt == 1 else None,
         )
         if open_task.tags is not None:
             open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit

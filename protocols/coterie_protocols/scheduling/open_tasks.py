@@ -46,6 +46,8 @@ class OpenTask:
     """The tags of a worker task (see `workers.py`). None for a job, which occupies a slot instead."""
     counts_toward_limit: bool = True
     """Whether the task counts toward its member's queue limit. Tasks that this peer leaves to others do not."""
+    preferred: PeerId | None = None
+    """The member that ranks first, whatever its distance."""
     ranked_for: Authority | None = None
     ranking: tuple[PeerId, ...] = field(default=())
     is_nearest: bool = True

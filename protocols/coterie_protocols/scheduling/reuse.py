@@ -30,13 +30,17 @@ FAILED: Final = "it failed"
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """The result of the same task in an earlier run of the same tree. `obstacle` is what the clock holds against it."""
+    """The result of the same task in an earlier run of the same tree. `obstacle` is what the clock holds against it.
+
+    `receivers` are the results of that run's tasks that have dependencies, and so could receive outputs or artifacts.
+    """
 
     run: RunId
     done: Done
     record: ReuseRecord
     is_same_ref: bool
     obstacle: str = ""
+    receivers: tuple[Done, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +56,7 @@ class Demand:
     artifacts: AbstractSet[str] = frozenset()
     output_reader: str = ""
     artifact_reader: str = ""
+    has_dependents: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +73,9 @@ def digest_input(value: object) -> str:
     return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:32]
 
 
-def digest_cache_name(cache: Cache) -> str:
-    return digest_input([cache.key, cache.version])
+def digest_cache(cache: Cache) -> str:
+    """An earlier commit of a branch can have saved any content under a key, and the same content under any key."""
+    return digest_input([cache.key, cache.version, cache.blob])
 
 
 def find_run_obstacle(op: Submit, provenance: Provenance) -> str:
@@ -123,27 +129,37 @@ def _find_obstacle(demand: Demand, candidate: Candidate, now_ms: int) -> str:
         return obstacle
     if not is_recent(done.ended_ms, now_ms):
         return "its result is too old"
-    if not can_restore(demand, record):
+    if not can_restore(demand, done):
         return "it restored a cache that this job cannot restore"
-    if not has_saved_caches(demand, record):
+    if not has_saved_caches(demand, done):
         return "this ref lacks a cache that the job saves"
     if any(artifact.name in demand.artifacts for artifact in done.artifacts):
         return "this run already has one of its artifacts"
-    reader = "" if candidate.is_same_ref else find_reader(demand, done)
-    return f"it is for another ref, and its outputs or artifacts could reach {reader}" if reader else ""
+    if not candidate.is_same_ref and (reader := find_reader(demand, done)):
+        return f"it is for another ref, and its outputs or artifacts could reach {reader}"
+    # The receivers in a tainted run save no caches, so this ref would never get those that it lacks.
+    for other in candidate.receivers if would_taint(demand, candidate) else ():
+        if not (can_restore(demand, other) and has_saved_caches(demand, other)):
+            return f"it is for another ref, and this ref lacks a cache of the later job {other.task}"
+    return ""
+
+
+def would_taint(demand: Demand, candidate: Candidate) -> bool:
+    """Return whether taking a result would give other jobs the artifacts or outputs of another ref."""
+    done = candidate.done
+    return not candidate.is_same_ref and bool(done.artifacts or (done.outputs and demand.has_dependents))
 
 
 def is_recent(ended_ms: int, now_ms: int) -> bool:
     return -CLOCK_SKEW_MS_MAX <= now_ms - ended_ms <= AGE_MS_MAX
 
 
-def can_restore(demand: Demand, record: ReuseRecord) -> bool:
-    """Compare contents, since an earlier commit of a branch can have saved anything under the same key."""
-    return set(record.restored) <= {cache.blob for cache in demand.caches}
+def can_restore(demand: Demand, done: Done) -> bool:
+    return not (done.reuse and done.reuse.restored) or set(done.reuse.restored) <= set(map(digest_cache, demand.caches))
 
 
-def has_saved_caches(demand: Demand, record: ReuseRecord) -> bool:
-    return not record.saved or set(record.saved) <= set(map(digest_cache_name, demand.caches))
+def has_saved_caches(demand: Demand, done: Done) -> bool:
+    return all(any((own.key, own.version) == (it.key, it.version) for own in demand.caches) for it in done.caches)
 
 
 def find_reader(demand: Demand, done: Done) -> str:

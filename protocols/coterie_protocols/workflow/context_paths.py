@@ -15,9 +15,12 @@ _VARIABLE: Final = re.compile(
 )
 """The default variables that differ between two runs of one workflow."""
 _OTHER_MENTIONS: Final = {
-    "runner.name": re.compile(r"RUNNER_NAME\b"),
-    "github.run_id": re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
-    "github.sha": re.compile(r"git (?:-\S+ )*(?:describe|log|rev-parse|rev-list|show|tag|branch|symbolic-ref)\b"),
+    ("runner.name",): re.compile(r"RUNNER_NAME\b"),
+    ("github.run_id",): re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
+    ("github.sha", "github.ref"): re.compile(
+        r"git(?:/HEAD|(?: +-[Cc] +\S{1,200}| +--\S{1,200}| +-[pP]){0,8} +(?:archive|blame|branch|cat-file|describe"
+        r"|for-each-ref|(?:ref|short)?log|merge-base|name-rev|rev-list|rev-parse|show|symbolic-ref|tag))\b"
+    ),
 }
 
 
@@ -42,7 +45,7 @@ def _get_key(index: Node) -> str:
 def find_program_paths(text: str) -> set[str]:
     """Return the paths whose values a script or program appears to read from default variables, or from Git."""
     variables = {f"github.{name.lower()}" for name in _VARIABLE.findall(text)}
-    return variables | {path for path, pattern in _OTHER_MENTIONS.items() if pattern.search(text)}
+    return variables | {path for paths, pattern in _OTHER_MENTIONS.items() if pattern.search(text) for path in paths}
 
 
 def resolve_path(contexts: Mapping[str, Json], path: str) -> Json:

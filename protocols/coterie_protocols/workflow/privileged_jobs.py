@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from coterie_protocols.workflow.calls import CALL, CALL_DEPTH_MAX, resolve_call
+from coterie_protocols.workflow.calls import CALL_DEPTH_MAX, resolve_call
 from coterie_protocols.workflow.model import Plan
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.secret_usage import ALL, find_secrets_by_job
@@ -74,10 +74,9 @@ def list_dependent_jobs(plan: Plan, key: str) -> set[str]:
     return reached - {key}
 
 
-def find_artifact_reader(files: Mapping[str, str], host_type: str, writes: bool) -> str:
-    """Return a workflow that may be privileged and may download the artifacts of other runs, or an empty string."""
-    readers = (name for name, text in files.items() if any(word in text for word in _OTHER_RUNS))
-    privileged = (
-        name for name in readers if CALL in files[name] or list_privileged_jobs(name, files, host_type, writes)
-    )
-    return next(privileged, "")
+def find_artifact_reader(files: Mapping[str, str]) -> str:
+    """Return a workflow that appears to download the artifacts of other runs, or an empty string.
+
+    Even one without privileges could pass them on, in a cache or as artifacts of its own.
+    """
+    return next((name for name, text in files.items() if any(word in text for word in _OTHER_RUNS)), "")

@@ -127,7 +127,7 @@ class RunMetadata(_StringMap):
     dependabot_ref: str = _entry()
     """The branch of the submitted files, if it is Dependabot's and a detached HEAD or a payload hides it from `ref`."""
     artifact_reader: str = _entry()
-    """A privileged workflow of the commit that can download the artifacts of other runs."""
+    """A workflow of the commit that can download the artifacts of other runs."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
 

@@ -7,8 +7,9 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.formats.artifact_file import compute_artifact_id
-from coterie_protocols.clock.ops import Artifact, Cache
-from coterie_protocols.errors import NotFound, TryLater
+from coterie_protocols.clock.ops import Artifact, Cache, RunId
+from coterie_protocols.clock.reuse import ReuseRecord
+from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -81,6 +82,23 @@ async def test_a_job_finds_only_runs_of_its_repository_by_their_exact_ids(
             runner.finish("build", TaskResult("failure"))
             await harness.wait_for_status(reader, "failure")
         assert harness.peer_harness.replica.runs.find_for_job(reader, run, crosses_repositories=True)
+
+
+async def test_other_runs_cannot_read_the_artifacts_of_a_tainted_run(
+    harness: ServiceHarness, autojump_clock: MockClock
+) -> None:
+    runner = harness.peer_harness.runner
+    async with harness.peer_harness.start():
+        run = (await harness.service.submit(REQUEST)).run
+        await runner.wait_until_started(1)
+        runner.stores["build"].add_artifact(Artifact("built", harness.blobs.put(b"zipped"), 6))
+        runner.finish("build", TaskResult("failure", reuse=ReuseRecord("reused", RunId(run), is_tainted=True)))
+        await harness.wait_for_status(run, "failure")
+        assert len(runner.stores["build"].list_run_artifacts(run)) == 1
+        await harness.service.submit(REQUEST)
+        await runner.wait_until_started(2)
+        with pytest.raises(UserError, match="other runs cannot read its artifacts"):
+            runner.stores["build"].list_run_artifacts(run)
 
 
 async def test_an_unavailable_artifact_is_reported_immediately(

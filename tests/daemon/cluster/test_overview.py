@@ -16,7 +16,9 @@ from coterie.cluster.overview.overview import OverviewService, partition_machine
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunFacts, RunId, Status, Submit, TriggerKey
+from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
@@ -24,6 +26,7 @@ from coterie_protocols.scheduling.step_records import Annotation, JobSteps, Step
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.fake_daemon import RUN, T0, FakeDaemon
+from support.oidc_harness import FETCHED
 from support.service_harness import OTHER, REQUEST, ServiceHarness, make_two_member_harness
 
 LOG = (
@@ -78,6 +81,17 @@ async def test_a_failure_without_an_annotation_shows_its_cause(history: RunHisto
     run = history.run(make_branch_submit("main"), "failure", record=replace(RECORD, annotations=(), cause="4 != 5"))
     row = await history.overview().get_row(run)
     assert (row.failure and row.failure.message) == "4 != 5"
+
+
+async def test_a_repository_shows_the_time_that_reuse_saved_and_missed(history: RunHistory) -> None:
+    facts = RunFacts("github.com/a/b", "refs/heads/main", provenance=replace(FETCHED, tree="1"))
+    for state, has_source, ended_ms in (("off", False, 1000), ("off", True, 5000), ("reused", True, 7000)):
+        run = run_of(history.author.write(1, replace(submit(), facts=facts), time_ms=unix_ms()))
+        result = done(run, history.author.write(2, claim(run)))
+        record = ReuseRecord(state, run if has_source else None)
+        history.author.write(2, replace(result, started_ms=0, ended_ms=ended_ms, reuse=record))
+    [summary] = (await history.overview().summarize_repositories([])).repositories
+    assert (summary.reuse_missed_s, summary.reuse_saved_s) == (5, 7)
 
 
 async def test_a_failure_has_its_source_line_and_log_line(history: RunHistory) -> None:

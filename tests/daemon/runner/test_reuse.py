@@ -2,152 +2,47 @@
 
 import os
 import sys
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
+import trio
 
-from coterie.cluster.runs.reuse import TaskLookup
-from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.ports.relay import TOKEN_PREFIX, JobToken
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.image_stores import StoredImage, open_job_stores
 from coterie.runner.containers.images import predict_image_id
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job_trace import JobTrace
-from coterie.runner.reuse.job_inputs import find_readers
-from coterie.runner.runner import LocalRunner
-from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
+from coterie.runner.reuse.job_inputs import find_job_obstacle, find_readers
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import fit_to_limits
-from coterie_protocols.clock.ops import Artifact, Cache, Done, RunId
+from coterie_protocols.clock.ops import Cache, Done
 from coterie_protocols.clock.reuse import ReuseRecord
-from coterie_protocols.encoding import compute_event_cid
-from coterie_protocols.errors import TryLater
-from coterie_protocols.identity import SigningKey
 from coterie_protocols.results import NeedResult
-from coterie_protocols.scheduling.reuse import Candidate
-from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.deferred_jobs import plan_call
-from coterie_protocols.workflow.document import encode_submission
-from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.scheduling.reruns import to_task_result
+from coterie_protocols.workflow.cache_scopes import format_cache_scope
 from coterie_protocols.workflow.privileged_jobs import find_artifact_reader, list_privileged_jobs
-from coterie_protocols.workflow.run_metadata import RunMetadata
+from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.nightly import mark_nightly
+from support.reuse_harness import CLAIM, GIT, MAIN, SETTINGS, Inputs, Machine, build, open_call
 from support.runner_harness import (
-    NO_SERVICES,
     RUN,
-    SHORT_GRACE,
-    RunnerHarness,
     get_wall_ms,
     make_single_job_workflow,
 )
-
-MAIN: Final = "refs/heads/main"
-GIT: Final = RunMetadata(sha="a" * 40, ref="refs/pull/1/merge", repository="me/it", actor="ada", default_branch="main")
-SETTINGS: Final = RunnerSettings(
-    env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=IsolationSettings("host")
-)
-CLAIM: Final = compute_event_cid(b"claim")
-
-
-@dataclass(frozen=True)
-class Inputs:
-    """Everything that a job is started with."""
-
-    workflow: str
-    git: RunMetadata = GIT
-    tree: str = "1"
-    payload: dict[str, Any] = field(default_factory=lambda: {"number": 1, "labels": ["a"]})
-    variables: dict[str, str] = field(default_factory=lambda: {"LEVEL": "1"})
-    needs: dict[str, NeedResult] = field(default_factory=dict)
-    artifacts: tuple[Artifact, ...] = ()
-    caches: tuple[Cache, ...] = ()
-    settings: RunnerSettings = SETTINGS
-    is_enabled: bool = True
-
-    def with_git(self, **entries: str) -> "Inputs":
-        return replace(self, git=self.git | RunMetadata(**entries))
-
-    def merged(self, **changes: Any) -> "Inputs":
-        return replace(self.with_git(sha="b" * 40, ref=MAIN), **changes)
-
-
-class Tokens:
-    @asynccontextmanager
-    async def issue(self, *_):
-        async def forward(stream) -> None:
-            await stream.send_all(b"HTTP/1.0 200 OK\r\n\r\n")
-
-        yield JobToken(TOKEN_PREFIX + os.urandom(8).hex(), {}, "/nowhere", forward, has_forge=False)
-
-
-class Machine(RunnerHarness):
-    """Runs the job `it`. Every result is final at once."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, SETTINGS)
-        self.results: list[tuple[Done, str]] = []
-
-    async def _require(self, blobs, *_, **__) -> None:
-        if not all(map(self.blobs.has, blobs)):
-            raise TryLater("no reachable peer has it")
-
-    async def start(self, inputs: Inputs) -> TaskResult:
-        plan, files = plan_workflow("test.yml", inputs.workflow, event="push"), {"test.yml": inputs.workflow}
-        submission = Submission(plan, "push", inputs.payload, {}, inputs.git, files, {"": inputs.variables})
-        task = self.make_task(inputs.workflow, "it", needs=inputs.needs)
-        task = replace(task, plan=self.blobs.put(encode_submission(submission)))
-        finder: Any = SimpleNamespace(wall_ms=get_wall_ms, fetcher=SimpleNamespace(require=self._require))
-        found = tuple(Candidate(done.run, done, done.reuse, ref == inputs.git.ref) for done, ref in self.results)
-        lookup = TaskLookup(inputs.is_enabled, "", inputs.tree, "", finder, task, "", found)
-        services = replace(NO_SERVICES, tokens=Tokens(), find_earlier_results=lambda _: lookup)
-        self.jobs.configure(inputs.settings)
-        self.runner = LocalRunner(self.jobs, self.blobs, get_wall_ms, SigningKey(bytes(32)), services)
-        self.store = BlobArtifactStore(self.blobs, RUN, lambda _: inputs.artifacts, lambda: inputs.caches)
-        return await self.run(task, 60)
-
-    async def provide(self, inputs: Inputs, status: str = "success") -> Done:
-        result = await self.start(inputs)
-        assert result.status == status, self.log.text
-        done = Done(RunId(f"run{len(self.results)}"), "it", 1, CLAIM, result.status, result.outputs, None, 0, 0, "")
-        store, times = self.store, {"started_ms": result.started_ms, "ended_ms": result.ended_ms}
-        done = replace(done, artifacts=store.added_artifacts, caches=store.added_caches, steps=result.steps, **times)
-        self.results.append((parse_op_untrusted(op_to_value(replace(done, reuse=result.reuse))), inputs.git.ref))
-        return self.results[-1][0]
-
-    async def explain(self, inputs: Inputs) -> str:
-        """Return why a job is not reused, or `reused`. The job does not run."""
-        started: list[object] = []
-
-        async def pretend(request: object) -> JobOutcome:
-            started.append(request)
-            return JobOutcome("success")
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(self.jobs, "run", pretend)
-            record = (await self.start(inputs)).reuse
-        assert (record.state == "reused") != bool(started)
-        return record.note or record.state
 
 
 @pytest.fixture
 def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
-
-
-def build(steps: str, head: str = "", job: str = "") -> Inputs:
-    return Inputs(make_single_job_workflow(steps, head, job))
 
 
 READS: Final = {
@@ -326,6 +221,45 @@ async def test_caches(machine: Machine) -> None:
     assert await machine.explain(inputs.merged(caches=(on_main,))) == "reused"
 
 
+async def test_a_cache_counts_only_under_the_key_that_was_found(machine: Machine) -> None:
+    saves = build("- run: echo 1 > deps\n- uses: actions/cache/save@v4\n  with: {path: deps, key: tested}")
+    [marker] = (await machine.provide(saves)).caches
+    inputs = build("- uses: actions/cache/restore@v4\n  with: {path: deps, key: tested, lookup-only: true}")
+    await machine.provide(replace(inputs, caches=(marker,)))
+    same_content = replace(marker, key="other", scope=marker.scope.replace(GIT.ref, MAIN))
+    assert "cannot restore" in await machine.explain(inputs.merged(caches=(same_content,)))
+
+
+async def test_a_lookup_that_would_find_another_cache(machine: Machine) -> None:
+    saves = build("- run: echo 1 > baseline\n- uses: actions/cache/save@v4\n  with: {path: baseline, key: b-1}")
+    [older] = (await machine.provide(saves.merged())).caches
+    newer = replace(older, key="b-2", blob=machine.blobs.put(b"newer"))
+    inputs = build("- uses: actions/cache/restore@v4\n  with: {path: baseline, key: b-}")
+    for caches in ((), (older,)):
+        machine.results.clear()
+        await machine.provide(replace(inputs, caches=caches))
+        assert await machine.explain(inputs.merged(caches=caches)) == "reused"
+        assert "unknown: cache" in await machine.explain(inputs.merged(caches=(newer, *caches)))
+
+
+@pytest.mark.parametrize("command", ["git branch --show-current", "git -C . rev-parse HEAD", "cat .git/HEAD"])
+async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, command: str) -> None:
+    await machine.provide(inputs := build(f"- run: {command} || true"))
+    assert (await machine.explain(inputs.with_git(ref=MAIN))).endswith("unknown: github.ref")
+
+
+def test_the_called_jobs_of_a_workflow_that_opts_out_always_run(machine: Machine) -> None:
+    name = "./.github/workflows/a.yml"
+    files = {
+        "top": f"on: push\nenv: {{COTERIE_REUSE: false}}\njobs: {{call: {{uses: {name}}}}}",
+        name: "on: workflow_call\njobs: {it: {runs-on: any, steps: [{run: x}]}}",
+    }
+    called = open_call(files)
+    config = machine.jobs.build_config(JobAttempt(RUN, "call / it", 1, CLAIM), called.submission)
+    request: Any = SimpleNamespace(job=called.submission.plan.jobs[0], config=config)
+    assert find_job_obstacle(request, called, {}) == "it sets COTERIE_REUSE"
+
+
 async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_job(machine: Machine) -> None:
     def add(inputs: Inputs, *jobs: str) -> Inputs:
         lines = (f"  job{number}: {{runs-on: any, steps: [{{run: x}}], {job}}}\n" for number, job in enumerate(jobs))
@@ -334,7 +268,9 @@ async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_
     await machine.provide(plain := build("- run: 'true'"))
     assert await machine.explain(add(plain, "needs: it, environment: production")) == "reused"
     await machine.provide(outputs := build("- run: 'true'", job="outputs: {a: b}"))
-    assert (await machine.start(outputs.merged())).outputs == {"a": "b"}
+    result = await machine.start(outputs.merged())
+    assert (result.outputs, result.reuse.is_tainted) == ({"a": "b"}, False)
+    assert (await machine.start(add(outputs, "needs: it"))).reuse.is_tainted
     assert await machine.explain(add(outputs, "environment: production")) == "reused"
     assert "job job1" in await machine.explain(add(outputs, "needs: it", "needs: job0, permissions: write-all"))
     assert "job job1" in await machine.explain(add(outputs, "needs: it", "permissions: write-all"))
@@ -344,6 +280,12 @@ async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_
     done = await machine.provide(uploads)
     result = await machine.start(uploads.merged())
     assert (machine.store.added_artifacts, result.steps) == (done.artifacts, done.steps)
+    assert result.reuse.is_tainted
+    assert not (await machine.start(uploads)).reuse.is_tainted
+    cache = Cache("k", "1", "me/it@" + GIT.ref, done.steps, 1)
+    machine.receivers = (replace(done, task="later", caches=(cache,)),)
+    assert "lacks a cache of the later job" in await machine.explain(uploads.merged())
+    machine.receivers = ()
     assert "job job0" in await machine.explain(add(uploads, "environment: production"))
     assert "workflow a.yml" in await machine.explain(uploads.merged().with_git(artifact_reader="a.yml"))
     assert "default branch" in await machine.explain(uploads.with_git(ref="refs/heads/release"))
@@ -358,6 +300,61 @@ async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_
     assert "are gone" in await machine.explain(uploads.merged())
 
 
+@pytest.mark.parametrize(
+    ("step", "job", "is_tainted", "saves"),
+    [
+        ("run: 'true'", "needs: first", False, True),
+        ("run: 'true'", "needs: first", True, False),
+        ("uses: actions/download-artifact@v4", "env: {COTERIE_REUSE: false}", True, False),
+        ("run: 'true'", "", True, True),
+    ],
+)
+async def test_what_another_ref_produced_cannot_enter_a_cache(
+    machine: Machine, step: str, job: str, is_tainted: bool, saves: bool
+) -> None:
+    steps = f"- {step}\n- run: touch deps\n- uses: actions/cache/save@v4\n  with: {{path: deps, key: k}}"
+    text = build(steps, job=job).workflow.replace("  it:", "  first: {runs-on: any, steps: [{run: x}]}\n  it:")
+    needs = {"first": NeedResult("success", {"x": "1"})} if "needs" in job else {}
+    done = await machine.provide(Inputs(text, needs=needs).merged(is_run_tainted=is_tainted))
+    assert (bool(done.caches), "so it saves no caches" in machine.log.text) == (saves, not saves)
+
+
+@pytest.mark.needs_tool("node")
+async def test_what_the_toolkit_finds_in_the_cache(machine: Machine, tmp_path: Path) -> None:
+    script = """const {ACTIONS_CACHE_URL: url, ACTIONS_RUNTIME_TOKEN: token} = process.env;
+    const headers = {authorization: `Bearer ${token}`, connection: "close"};
+    require("http").get(`${url}_apis/artifactcache/cache?keys=k&version=1`, {headers}, (it) => it.resume());"""
+    action = WorkTree.create(tmp_path / "mirrors/acme/action")
+    action.commit({"action.yml": "runs: {using: node16, main: a.js}", "a.js": script})
+    settings = replace(SETTINGS, actions=ActionSources(mirrors=tmp_path / "mirrors"))
+    inputs = replace(build("- uses: acme/action@main"), settings=settings)
+    of_branch = Cache("k", "1", format_cache_scope(GIT, GIT.ref), machine.blobs.put(b"files"), 5)
+    of_main = replace(of_branch, scope=format_cache_scope(GIT, MAIN))
+    await machine.provide(replace(inputs, caches=(of_branch,)))
+    assert "cannot restore" in await machine.explain(inputs.merged(caches=(of_branch,)))
+    assert await machine.explain(inputs.merged(caches=(of_main,))) == "reused"
+    machine.results.clear()
+    await machine.provide(inputs)
+    assert "unknown: cache" in await machine.explain(inputs.merged(caches=(of_main,)))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("level", ["host", "auto"])
+async def test_the_image_of_a_real_job_container(machine: Machine, level: str) -> None:
+    engine, tag = require_container_engine().program, f"localhost/coterie-reuse-{os.urandom(4).hex()}:1"
+    inputs = build("- run: 'true'\n  shell: sh", job=f"container: {tag}")
+    inputs = replace(inputs, settings=replace(SETTINGS, isolation=IsolationSettings(level)))
+    run = partial(trio.run_process, capture_stdout=True)
+    await run([engine, "tag", IMAGE, tag])
+    try:
+        await machine.provide(inputs)
+        assert await machine.explain(inputs.merged()) == "reused"
+        await run([engine, "import", "-", tag], stdin=bytes(1024))
+        assert (await machine.explain(inputs.merged())).endswith(f"unknown: image {tag}")
+    finally:
+        await run([engine, "rmi", tag])
+
+
 def test_privileges_through_calls_and_other_workflows() -> None:
     job = "runs-on: any, steps: [{run: x}]"
     calls = "a: {uses: ./.github/workflows/a.yml}, b: {uses: ./.github/workflows/b.yml}"
@@ -368,7 +365,7 @@ def test_privileges_through_calls_and_other_workflows() -> None:
         "follower": f"on: {{workflow_run: {{workflows: [ci]}}}}\njobs: {{j: {{{job}}}}}",
     }
     assert list_privileged_jobs("top", files, "github", writes=False) == ["b", "missing"]
-    assert [find_artifact_reader(files, "github", writes) for writes in (False, True)] == ["", "follower"]
+    assert find_artifact_reader(files) == "follower"
 
 
 @pytest.mark.parametrize(
@@ -385,9 +382,7 @@ def test_what_a_called_job_can_reach(call: str, deploy: str, readers: tuple[str,
         "top": f"on: push\njobs: {{call: {{uses: {name}, {call}}}, deploy: {{{job}, {deploy}}}}}",
         name: f"on: workflow_call\njobs: {{it: {{{job}}}}}",
     }
-    plan = plan_workflow("top", files["top"], event="push", files=files)
-    top = WorkflowInstance(Submission(plan, "push", {}, {}, GIT | RunMetadata(ref=MAIN), files), RunValues())
-    called = WorkflowInstance(plan_call(top.submission, plan.jobs[0], {}), RunValues(), (top, plan.jobs[0]), "call / ")
+    called = open_call(files)
     found = find_readers(called, called.submission.plan.jobs[0], {})
     assert tuple(reader.removeprefix("the privileged job ") for reader in found) == readers
 
@@ -410,3 +405,9 @@ def test_a_record_that_is_malformed_or_too_large_is_dropped() -> None:
     assert parse_op_untrusted({**op_to_value(done), "reuse": {"state": 7}}) == done
     large = ReuseRecord("ran", inputs={f"{number:500}": "x" for number in range(100)})
     assert fit_to_limits(replace(done, reuse=large)) == done
+
+
+def test_a_rerun_keeps_the_taint_of_a_result() -> None:
+    done = Done(RUN, "it", 1, CLAIM, "success", {}, None, 0, 0, "", reuse=ReuseRecord("reused", RUN, is_tainted=True))
+    assert to_task_result(parse_op_untrusted(op_to_value(done))).reuse == done.reuse
+    assert to_task_result(replace(done, reuse=ReuseRecord("ran", inputs={"tree": "1"}))).reuse is None

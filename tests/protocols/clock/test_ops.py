@@ -84,6 +84,7 @@ SAMPLE_OPS: dict[str, Op] = {
     "first claim": replace(claim(RUN), consumed={"a": held.cid}),
     "placed claim": replace(claim(RUN), placement=PlacementRecord(2, 3, ((key(2).peer_id, "was offline"),))),
     "submit with large inputs": replace(FULL, large_inputs=(LargeInput(FULL.plan, 2**30, "a"),)),
+    "submit with preferred members": replace(FULL, preferred=(("aa", key(2).peer_id), ("b", key(2).peer_id))),
     "release": release(RUN, held),
     "done": done(RUN, held),
     "full done": replace(done(RUN, held), log=FULL.plan, jobs=(JobReport("a", "success", 1, 2),)),

@@ -97,6 +97,10 @@ def explain_placement(claim: ClaimRecord, replica: Replica) -> str:
     if placement is None:
         return ""
     summary = f"{name_of(claim.author)} ranked {placement.rank} of {placement.member_count} by Hamming distance"
+    run = replica.runs.get(claim.op.run)
+    preferred = dict(run.submission.op.preferred).get(claim.op.task) if run and run.submission else None
+    if preferred and claim.op.attempt == 1:
+        summary += f", with {name_of(preferred)} moved to the front because it ran the job for the same tree"
     reasons = (" ".join((name_of(peer), *reason.split())) for peer, reason in placement.passed_over)
     return "\n".join((summary, *reasons))
 

@@ -121,6 +121,7 @@ class RerunPlanner:
             tasks=self.replica.runs.build_rerun_specs(op.tasks, run, rerun),
             trigger_key=None,
             person=None,
+            preferred=(),
             rerun=rerun,
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)

@@ -1,7 +1,8 @@
 """Finds the earlier results that a task could reuse, and describes the decisions that members have recorded."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -10,6 +11,9 @@ import trio
 from coterie.formats.humanize import format_names
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.reuse import Probe
+from coterie_protocols.clock.op_limits import find_op_error
+from coterie_protocols.clock.ops import Submit
+from coterie_protocols.clock.placement import PREFERRED_MAX
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.effects import StartTask
@@ -48,7 +52,10 @@ class ResultFinder:
         candidates = () if refusal else tuple(self._iter_candidates(run, task.task, provenance))
         is_enabled = bool(repository.reuse_results)
         permissions = repository.default_permissions
-        return TaskLookup(is_enabled, obstacle, provenance.tree, permissions, self, task, refusal, candidates)
+        is_tainted = partial(self.replica.runs.is_tainted, run)
+        return TaskLookup(
+            is_enabled, obstacle, provenance.tree, permissions, is_tainted, self, task, refusal, candidates
+        )
 
     def _find_run_obstacle(self, run: Run, provenance: Provenance) -> str:
         own, original = run.submission, self.replica.runs.get_original(run).submission
@@ -64,12 +71,7 @@ class ResultFinder:
     def _iter_candidates(self, run: Run, task: str, own: Provenance) -> Iterator[Candidate]:
         runs, origin = self.replica.runs, run.origin
         assert origin is not None, "only submitted runs have tasks"
-        namesakes = (
-            other
-            for other in reversed(runs.all)
-            if other is not run and other.origin and (other.origin.tree, other.origin.file) == (own.tree, origin.file)
-        )
-        for other in islice(namesakes, RUNS_COMPARED_MAX):
+        for other in _iter_runs_of_tree(runs, own.tree, origin.file, run):
             provenance = self.replica.coterie.repositories.get_provenance(other)
             done = runs.get_task(other, task).done if task in other.specs else None
             if not (provenance and other.origin and done and done.op.reuse and done.op.reuse.inputs):
@@ -79,7 +81,9 @@ class ResultFinder:
                 obstacle = self.find_finality_obstacle(other) or self.find_machine_obstacle(
                     done.header.author, run, task
                 )
-                yield Candidate(other.id, done.op, done.op.reuse, is_same_ref, obstacle)
+                results = runs.get_results(other) if not is_same_ref and (done.op.outputs or done.op.artifacts) else ()
+                receivers = tuple(result.op for result in results if other.specs[result.op.task].needs)
+                yield Candidate(other.id, done.op, done.op.reuse, is_same_ref, obstacle, receivers)
 
     def find_finality_obstacle(self, run: Run) -> str:
         return "" if self.replica.finality.get_state(run) == "final" else "its result is not final"
@@ -104,10 +108,14 @@ class TaskLookup:
     obstacle: str
     tree: str
     default_permissions: str
+    check_taint: Callable[[], bool]
     finder: ResultFinder
     task: StartTask
     refusal: str
     candidates: tuple[Candidate, ...]
+
+    def is_tainted(self) -> bool:
+        return self.check_taint()
 
     async def find(self, demand: Demand, probe: Probe) -> Verdict:
         if self.refusal:
@@ -135,6 +143,29 @@ class TaskLookup:
         return verdict
 
 
+def _iter_runs_of_tree(runs: RunQueries, tree: str, file: tuple[str, str], own: Run | None = None) -> Iterator[Run]:
+    """Yield the newest runs of a workflow for a tree, other than `own`."""
+    others = (run for run in reversed(runs.all) if run.origin and run.origin.tree == tree and run is not own)
+    return islice((run for run in others if run.origin and run.origin.file == file), RUNS_COMPARED_MAX)
+
+
+def prefer_providers(op: Submit, replica: Replica) -> Submit:
+    """Offer each task first to the member that has a result for its tree. Others may have another platform or tools."""
+    facts, providers = op.facts, dict[str, PeerId]()
+    if (
+        not (facts and facts.provenance)
+        or reuse.find_run_obstacle(op, facts.provenance)
+        or reuse.find_trigger_obstacle(op)
+    ):
+        return op
+    for run in _iter_runs_of_tree(replica.runs, facts.provenance.tree, (facts.repository, facts.workflow)):
+        for done in replica.runs.get_results(run):
+            if done.op.reuse and done.op.reuse.inputs and not done.op.reuse.obstacle:
+                providers.setdefault(done.op.task, done.header.author)
+    hinted = replace(op, preferred=tuple(sorted(providers.items())[:PREFERRED_MAX]))
+    return op if not providers or find_op_error(hinted) else hinted
+
+
 def describe_reuse(record: ReuseRecord | None) -> str:
     """Return why a job was or was not reused."""
     if record is None:
@@ -151,6 +182,6 @@ def measure_savings(run: Run, runs: RunQueries) -> tuple[float, float]:
     """Return the seconds of job time that reuse saved in a run, and those that it would have saved if it were on."""
     totals = {"reused": 0.0, "off": 0.0, "ran": 0.0}
     for op in (done.op for done in runs.get_results(run)):
-        if op.reuse is not None and op.reuse.source:
+        if op.reuse is not None and op.reuse.source and not (run.origin and run.origin.rerun):
             totals[op.reuse.state] += max(0, op.ended_ms - op.started_ms) / 1000
     return totals["reused"], totals["off"]

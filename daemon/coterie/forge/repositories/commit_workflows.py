@@ -12,6 +12,7 @@ import structlog
 import trio
 
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.reuse import prefer_providers
 from coterie.cluster.runs.submission import get_next_run_number
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
@@ -155,8 +156,7 @@ class CommitWorkflows:
         if earlier:
             number = self.get_next_number(request) + earlier
             request = replace(request, git=request.git | RunMetadata(run_number=str(number)))
-        writes = self.repository.default_permissions == "write"
-        reader = find_artifact_reader(request.files, self.repository.host_type, writes).removeprefix("./")
+        reader = find_artifact_reader(request.files).removeprefix("./")
         request = replace(request, git=request.git | RunMetadata(artifact_reader=reader).drop_empty())
         return await self._plan(request, source, event, await self._read_tree(event.commit))
 
@@ -177,7 +177,7 @@ class CommitWorkflows:
         submitter = self.starter.registry.submitter
         op = await submitter.build_op(request, source, trigger_key, provenance, self.subscription.find_shared)
         require_recordable(op)
-        return op
+        return prefer_providers(op, self.starter.peer.replica) if self.repository.reuse_results else op
 
     def _has_run(self, path: str, event: RepositoryEvent) -> bool:
         """Return whether a poller that records no transitions has started a workflow for this event."""

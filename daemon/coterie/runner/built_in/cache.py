@@ -59,13 +59,14 @@ async def _restore_and_report(call: ActionCall) -> str | None:
     keys = (key, *get_multiline_input(call, "restore-keys"))
     check_keys(keys)
     compression = _choose_compression(call)
-    cache = await _restore_best_match(call, keys, compute_cache_version(paths, compression), compression)
+    version = compute_cache_version(paths, compression)
+    cache = await _restore_best_match(call, keys, version, compression)
+    call.trace.record_lookup(keys, version, cache)
     if cache is None:
         if get_lenient_boolean_input(call, "fail-on-cache-miss"):
             raise ActionFailed(f"Failed to restore cache entry. Exiting as fail-on-cache-miss is set. Input key: {key}")
         call.write(f"Cache not found for input keys: {', '.join(keys)}")
         return None
-    call.trace.record_restore(cache)
     call.state[_MATCHED_STATE] = cache.key
     call.outputs["cache-hit"] = "true" if _is_same_key(cache.key, key) else "false"
     return cache.key

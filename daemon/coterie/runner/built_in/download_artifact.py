@@ -84,7 +84,10 @@ def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
     name, ids, pattern = get_input(call, "name"), get_input(call, "artifact-ids"), get_input(call, "pattern")
     run = get_input(call, "run-id")
     is_current_run = _is_current_run(call)
-    available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
+    try:
+        available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
+    except UserError as error:
+        raise ActionFailed(f"Unable to download artifact(s): {error.message}; {error.hint}") from None
     if not available and not is_current_run:
         call.write(f"No artifacts of run {run} were found. A {_SCOPE_RULE}")
     if name and ids:

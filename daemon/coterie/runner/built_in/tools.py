@@ -50,6 +50,7 @@ async def set_up_tool(call: ActionCall, kind: str, request: str, options: Mappin
         return await _select_and_install(call, kind, request, {**options, "check-latest": True})
     except ActionFailed as error:
         installation = await _select_and_install(call, kind, request, options)
+        call.trace.block(f"it could not check for the latest version of {kind}")
         call.warn(f"Using {installation.version}, which may not be the latest version: {error}")
         return installation
 

@@ -22,6 +22,7 @@ from coterie.runner.containers.job_engine import STEP_VARIABLES, JobEngineConfig
 from coterie.runner.containers.layer_extraction import JobStorage
 from coterie.runner.containers.saved_layers import LayerSet, SavedLayers
 from coterie.runner.jobs.environment import COMMANDS_DIR, LAST_RESORT_DIR
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.output.masks import Masker
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.job_processes import JobProcesses
@@ -59,6 +60,7 @@ class ImageAccess:
     access: CacheAccess
     masker: Masker
     write: Callable[[str], None]
+    trace: JobTrace
 
     @property
     def scopes(self) -> tuple[str, ...]:
@@ -97,7 +99,7 @@ async def prepare_engine(
                 os.symlink(podman, workspace.support / LAST_RESORT_DIR / "docker")
             yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores), bool(sets))
             # The files of a deployment's image may have secrets that other branches must not read.
-            if images.saves and job.environment is None and config.has_storage:
+            if images.saves and job.environment is None and config.has_storage and not images.trace.is_tainted:
                 await _save_layers(layers, JobStorage(job_dir, config.storage), sets, images)
     if config.has_storage:  # a run without a daemon has no periodic cleanup
         await clean_stores(image_dir, lambda message: images.write(f"##[warning]{message}"))

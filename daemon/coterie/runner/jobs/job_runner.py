@@ -345,7 +345,9 @@ class JobRunner:
                 kill_switch=request.kill_switch,
                 trace=trace,
             )
-            images = ImageAccess(self.image_dir, authority, request.cache_access, request.config.masker, setup.write)
+            images = ImageAccess(
+                self.image_dir, authority, request.cache_access, request.config.masker, setup.write, trace
+            )
             engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
             actions.has_own_engine = engine.prepared is not None and not has_remote_builder(request.job)
             request = replace(
@@ -475,6 +477,7 @@ def _open_toolkit_service(
         *(request.store, directory, task.run, task.task, scopes, bytes_max, open_port),
         is_secret=config.masker.reveals_secret,
         address=reachable_address(level),
+        trace=config.trace,
     ).open()
 
 

@@ -310,6 +310,8 @@ class GuardedArtifactStore:
                 "the job's cache-mode does not allow saving caches; on the default branch, it is `read` unless the "
                 "event is a push, a schedule or a dispatch"
             )
+        if self._trace.is_tainted:
+            raise UserError("the job could receive reused artifacts or outputs of another ref, so it saves no caches")
         self._reject_secret("the cache key", cache.key)
         self._trace.saved.append(cache)
         self._store.add_cache(cache)

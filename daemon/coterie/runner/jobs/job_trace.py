@@ -1,11 +1,12 @@
 """Records what a running job depends on, so that a later job can tell whether it is identical."""
 
+import json
 import re
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -22,18 +23,34 @@ _ENGINE_COMMAND: Final = re.compile(r"(?<![\w./-])(?:docker|podman)(?:-compose)?
 _CHECKOUT: Final = "actions/checkout"
 
 
+class CacheLookup(NamedTuple):
+    """A search for a cache whose primary key was a miss. `found` is the cache that matched instead."""
+
+    keys: Sequence[str]
+    version: str
+    found: Cache | None
+
+    @property
+    def input_name(self) -> str:
+        return f"cache {json.dumps([self.version, *self.keys])}"
+
+
 @dataclass(slots=True)
 class JobTrace:
     """The observations about one job. Unless it `is_enabled`, those that cost time are left out.
 
     `paths` are the parts of contexts that the job read, and `inputs` has the values of its other inputs, by name.
-    `obstacle` is the first reason why its result is not reusable.
+    `obstacle` is the first reason why its result is not reusable. A job `is_tainted` if it can have received the reused
+    artifacts or outputs of another ref. A privileged job could restore its caches and layers, so it saves none.
     """
 
     is_enabled: bool = False
+    is_run_tainted: Callable[[], bool] = lambda: False
+    is_tainted: bool = False
     paths: set[str] = field(default_factory=set[str])
     inputs: dict[str, object] = field(default_factory=dict[str, object])
-    restored: set[str] = field(default_factory=set[str])
+    restored: set[Cache] = field(default_factory=set[Cache])
+    lookups: list[CacheLookup] = field(default_factory=list[CacheLookup])
     saved: list[Cache] = field(default_factory=list[Cache])
     obstacle: str = ""
     _has_run_program: bool = False
@@ -83,12 +100,19 @@ class JobTrace:
             self.block("it used its token")
 
     def record_restore(self, cache: Cache) -> None:
-        if all(cache.blob != own.blob for own in self.saved):
-            self.restored.add(cache.blob)
+        if cache not in self.saved:
+            self.restored.add(cache)
+
+    def record_lookup(self, keys: Sequence[str], version: str, found: Cache | None) -> None:
+        if found is not None:
+            self.record_restore(found)
+        if self.is_enabled and (found is None or found.key != keys[0]):
+            self.lookups.append(CacheLookup(keys, version, found))
 
     def record_artifacts(self, artifacts: Iterable[Artifact]) -> None:
         """Record the artifacts of the run that the job could choose from."""
         self.record_input(ARTIFACTS, describe_artifacts(artifacts))
+        self.is_tainted = self.is_tainted or self.is_run_tainted()
 
     @asynccontextmanager
     async def watch_event_file(self, path: Path) -> AsyncGenerator[None]:

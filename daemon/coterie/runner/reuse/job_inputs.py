@@ -4,6 +4,7 @@ import hashlib
 import hmac
 import json
 import platform
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import cache
@@ -16,8 +17,9 @@ from coterie.runner.jobs.contexts import JobConfig, build_base_contexts, build_j
 from coterie.runner.jobs.job_runner import JobRequest, RunnerSettings, select_added_variables
 from coterie.runner.runs.workflow_instance import WorkflowInstance
 from coterie.sandbox.workspace import Workspace
+from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.scheduling.reuse import Demand, digest_input
+from coterie_protocols.scheduling.reuse import Demand, digest_cache, digest_input
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.privileged_jobs import list_dependent_jobs, list_privileged_jobs
 from coterie_protocols.workflow.secret_usage import ALL
@@ -34,7 +36,8 @@ _EXTERNAL_CONTEXTS: Final = ("github", "runner", "inputs", "vars")
 def find_job_obstacle(request: JobRequest, workflow: WorkflowInstance, default: Permissions) -> str:
     """Return why a job neither provides nor takes a result. `default` has its repository's default permissions."""
     job, config = request.job, request.config
-    if {**config.submission.plan.env, **job.env}.get(OPT_OUT_VARIABLE, "true") != "true":
+    envs = ({**level.submission.plan.env, **own.env} for level, own in _iter_levels(workflow, job))
+    if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in envs):
         return f"it sets {OPT_OUT_VARIABLE}"
     is_given_secret = any(map(config.secrets.get, list_token_names(config.submission.git.host_type))) or any(
         config.masker.reveals_secret(str(value)) for value in config.submission.inputs.values()
@@ -43,6 +46,22 @@ def find_job_obstacle(request: JobRequest, workflow: WorkflowInstance, default: 
     if is_given_secret or is_protected or not {job.job, ALL}.isdisjoint(_list_privileged(workflow, default)):
         return "it has a secret, an environment or a write permission"
     return ""
+
+
+def _iter_levels(workflow: WorkflowInstance, job: PlannedJob) -> Iterator[tuple[WorkflowInstance, PlannedJob]]:
+    """Yield a job and each of its callers, with their workflows."""
+    yield workflow, job
+    if workflow.parent is not None:
+        yield from _iter_levels(*workflow.parent)
+
+
+def has_dependencies(workflow: WorkflowInstance, job: PlannedJob) -> bool:
+    """Return whether a job can receive outputs, itself or through the inputs of a call."""
+    return any(own.needs_jobs for _, own in _iter_levels(workflow, job))
+
+
+def describe_match(cache: Cache | None) -> str:
+    return "none" if cache is None else digest_cache(cache)
 
 
 def _list_privileged(workflow: WorkflowInstance, default: Permissions) -> list[str]:
@@ -90,6 +109,7 @@ def build_demand(
         tuple(cache for cache in caches if cache.scope in scopes),
         {artifact.name for artifact in store.list_artifacts()},
         *find_readers(workflow, job, default),
+        any(list_dependent_jobs(level.submission.plan, own.job) for level, own in _iter_levels(workflow, job)),
     )
 
 

@@ -5,11 +5,19 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from coterie.ports.reuse import EarlierResults
+from coterie.runner.caches import get_cache_scopes
 from coterie.runner.jobs.contexts import build_runner_context
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRequest, JobRunner
 from coterie.runner.jobs.job_trace import JobTrace
-from coterie.runner.reuse.job_inputs import build_demand, build_external_contexts, describe_machine, find_job_obstacle
+from coterie.runner.reuse.job_inputs import (
+    build_demand,
+    build_external_contexts,
+    describe_machine,
+    describe_match,
+    find_job_obstacle,
+    has_dependencies,
+)
 from coterie.runner.reuse.probes import Probes
 from coterie.runner.runs.workflow_instance import WorkflowInstance
 from coterie_protocols.clock.reuse import ITEMS_MAX, TEXT_CHARS_MAX, ReuseRecord, ReuseState
@@ -23,8 +31,9 @@ from coterie_protocols.scheduling.reuse import (
     Candidate,
     Demand,
     Verdict,
-    digest_cache_name,
+    digest_cache,
     digest_input,
+    would_taint,
 )
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.context_paths import resolve_path
@@ -48,6 +57,9 @@ class JobReuse:
         """Like `JobRunner.run`, but start nothing if an earlier result can take the job's place."""
         earlier, default = self.earlier, get_default_permissions(self.earlier.default_permissions)
         state: ReuseState = "ran" if earlier.is_enabled else "off"
+        trace = JobTrace(is_run_tainted=earlier.is_tainted)
+        trace.is_tainted = has_dependencies(workflow, request.job) and earlier.is_tainted()
+        request = replace(request, config=replace(request.config, trace=trace))
         obstacle = earlier.obstacle or find_job_obstacle(request, workflow, default)
         if obstacle := obstacle or ("debug logging is on" if "debug" in build_runner_context(request.config) else ""):
             self._record = ReuseRecord(state, note=obstacle)
@@ -59,9 +71,9 @@ class JobReuse:
             with request.cancellation.interruptible():
                 verdict = await earlier.find(demand, Probes(self.jobs, request, demand, contexts).find_digest)
         if verdict.match is not None:
-            return self._take(verdict.match, request)
-        trace = JobTrace(is_enabled=True)
-        outcome = await self.jobs.run(replace(request, config=replace(request.config, trace=trace)))
+            return self._take(verdict.match, would_taint(demand, verdict.match), request)
+        trace.is_enabled = True
+        outcome = await self.jobs.run(request)
         record = _build_record(state, trace, outcome, demand, contexts, request)
 
         async def find_own_digest(name: str) -> str:
@@ -73,8 +85,8 @@ class JobReuse:
         self._record = replace(record, source=source, note=verdict.note or ("" if source else record.obstacle))
         return outcome
 
-    def _take(self, match: Candidate, request: JobRequest) -> JobOutcome:
-        self._match, self._record = match, ReuseRecord("reused", match.run)
+    def _take(self, match: Candidate, is_tainted: bool, request: JobRequest) -> JobOutcome:
+        self._match, self._record = match, ReuseRecord("reused", match.run, is_tainted=is_tainted)
         for artifact in match.done.artifacts:
             request.store.add_artifact(artifact)
         request.log.handle_line(f"The job did not run. Its result is that of run {match.run}.")
@@ -95,15 +107,21 @@ def _build_record(
     contexts: Mapping[str, Json],
     request: JobRequest,
 ) -> ReuseRecord:
+    # A later job must have each cache that this one saved, so those lookups need no input.
+    saved = {(cache.key, cache.version) for cache in trace.saved}
+    for lookup in trace.lookups:
+        if (lookup.keys[0], lookup.version) not in saved:
+            trace.record_input(lookup.input_name, describe_match(lookup.found))
     paths = (path for path in sorted(trace.paths) if path.partition(".")[0] in contexts)
     values = {CONTEXT_PREFIX + path: resolve_path(contexts, path) for path in paths} | trace.inputs
     inputs = {name: digest_input(value) for name, value in values.items()} | dict(demand.inputs)
-    saved, masker = set(map(digest_cache_name, trace.saved)), request.config.masker
-    if max(len(inputs), len(trace.restored), len(saved)) > ITEMS_MAX or max(map(len, inputs)) > TEXT_CHARS_MAX:
+    scopes, masker = get_cache_scopes(request.config.submission), request.config.masker
+    restored = tuple(sorted({digest_cache(cache) for cache in trace.restored if cache.scope in scopes}))
+    if max(len(inputs), len(restored)) > ITEMS_MAX or max(map(len, inputs)) > TEXT_CHARS_MAX:
         trace.block("it has too many inputs")
     if any(map(masker.reveals_secret, inputs)):
         trace.block("the name of an input contains a masked value")
     obstacle = FAILED if is_failed_job(outcome.status, outcome.reason) else masker.mask(trace.obstacle)
-    if obstacle:
-        return ReuseRecord(state, inputs=demand.inputs, obstacle=obstacle)
-    return ReuseRecord(state, inputs=inputs, restored=tuple(sorted(trace.restored)), saved=tuple(sorted(saved)))
+    return ReuseRecord(
+        state, inputs=demand.inputs if obstacle else inputs, restored=restored[:ITEMS_MAX], obstacle=obstacle
+    )

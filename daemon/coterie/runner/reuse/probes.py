@@ -9,20 +9,21 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Annotated, Final
 
 import trio
-from pydantic import TypeAdapter, ValidationError
+from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.runner.actions.action_sources import ActionNotFound
 from coterie.runner.built_in.tools import is_comparable, list_downloaded
-from coterie.runner.caches import get_cache_scopes
+from coterie.runner.caches import find_matching_caches, get_cache_scopes
 from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.images import predict_image_id
 from coterie.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
 from coterie.runner.jobs.job_runner import JobRequest, JobRunner
 from coterie.runner.jobs.job_trace import ARTIFACTS, describe_artifacts
 from coterie.runner.jobs.tool_cache import link_tool_caches
+from coterie.runner.reuse.job_inputs import describe_match
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import get_home_dir
@@ -35,6 +36,7 @@ from coterie_protocols.workflow.model import Json
 
 _TOOLS: Final = ("go", "java", "node", "python", "uv")
 _TOOL_REQUEST: Final = TypeAdapter(tuple[str, str, dict[str, str]])
+_CACHE_LOOKUP: Final = TypeAdapter[list[str]](Annotated[list[str], Field(min_length=2)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,12 @@ class Probes:
         if name == ARTIFACTS:
             return digest_input(describe_artifacts(self.request.store.list_artifacts()))
         kind, _, subject = name.partition(" ")
-        probe = {"action": self._find_commit, "image": self._find_image, "tool": self._find_version}.get(kind)
+        probe = {
+            "action": self._find_commit,
+            "cache": self._find_cache,
+            "image": self._find_image,
+            "tool": self._find_version,
+        }.get(kind)
         try:
             value = await probe(subject) if probe else ""
         except (ActionNotFound, JobStepFailed, NoEngine, OSError, ValidationError):
@@ -66,6 +73,11 @@ class Probes:
         return (
             await settings.actions.find_commit(action) if isinstance(action, RepositoryAction) and not is_denied else ""
         )
+
+    async def _find_cache(self, subject: str) -> str:
+        version, *keys = _CACHE_LOOKUP.validate_json(subject)
+        scopes = get_cache_scopes(self.request.config.submission)
+        return describe_match(next(find_matching_caches(self.demand.caches, keys, version, scopes), None))
 
     async def _find_image(self, name: str) -> str:
         scopes = get_cache_scopes(self.request.config.submission) if "restore" in self.request.cache_access else ()

@@ -16,6 +16,7 @@ import trio
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.caches import KEYS_MAX, find_matching_caches, is_cache_available
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.service.cache_pack import PACKS_MAX, SMALL_BYTES_MAX, VERSION, Pack, copy_part, read_pack_untrusted
 from coterie.runner.service.http import FilePart, HttpRequest, Response, ToolkitHttpError, build_json_response
 from coterie.runner.service.storage import ServedDownload, Storage
@@ -50,7 +51,9 @@ class CacheService:
         scopes: Sequence[str],
         pack: Pack,
         is_secret: Callable[[str], bool] = lambda _: False,
+        trace: JobTrace | None = None,
     ) -> None:
+        self._trace = trace or JobTrace()
         self._store = store
         self._storage = storage
         self._scopes = scopes
@@ -190,6 +193,7 @@ class CacheService:
             if part := await self._find_in_packs(target, caches):
                 self._used[target] = part
                 return target, self._storage.create_download_url(ServedDownload(part))
+        self._trace.record_lookup(keys, version, match[0] if match else None)
         return match
 
     async def _find_first_match(

@@ -16,6 +16,7 @@ from typing import Any, Final, Self
 import trio
 
 from coterie.ports.tasks import ArtifactStore
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.service.artifact_service import ArtifactService
 from coterie.runner.service.cache_pack import Pack
 from coterie.runner.service.cache_service import REST_PREFIX, CacheService
@@ -76,7 +77,9 @@ class ToolkitService:
         open_port: Callable[[int], Awaitable[None]],
         is_secret: Callable[[str], bool],
         address: str = LOOPBACK,
+        trace: JobTrace | None = None,
     ) -> None:
+        self._trace = trace
         self._is_secret = is_secret
         self._address = address
         self._bytes_max = bytes_max
@@ -131,7 +134,7 @@ class ToolkitService:
         url = f"http://{self._address}:{port}"
         storage = Storage(self._directory, url, self._bytes_max)
         pack = Pack(self._directory / "pack", self._bytes_max)
-        self._caches = CacheService(self._store, storage, self._scopes, pack, self._is_secret)
+        self._caches = CacheService(self._store, storage, self._scopes, pack, self._is_secret, self._trace)
         artifacts = ArtifactService(self._store, storage, self._run, self._job)
         routes = _Routes(artifacts, self._caches, storage, self.token)
         self._nursery.start_soon(trio.serve_listeners, routes.serve, [listener])

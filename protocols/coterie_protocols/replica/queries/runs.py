@@ -193,6 +193,10 @@ class RunQueries:
         """Return the accepted results of all tasks of a run."""
         return [done for task in run.specs if (done := self.get_result(run, task)) is not None]
 
+    def is_tainted(self, run: Run) -> bool:
+        """Return whether a run has reused artifacts or outputs of another ref, which must not leave the run."""
+        return any(done.op.reuse and done.op.reuse.is_tainted for done in self.get_results(run))
+
     def get_need_results(self, run: Run, spec: TaskSpec) -> Mapping[str, NeedResult]:
         """Return the `needs` context of a task."""
         return run.get_need_results(spec, self._state.authority)
