@@ -61,6 +61,24 @@ async def test_reader_may_pause_with_a_grown_window(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.libp2p
+async def test_window_grows_although_a_ping_was_measured_too_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    """py-libp2p attributes a response to the latest ping, and starts the time only when the sender is scheduled."""
+    monkeypatch.setattr(YamuxConnection, "rtt_s", 1e-6)
+    monkeypatch.setattr("libp2p.stream_muxer.yamux.yamux.Yamux.rtt", lambda _: 60.0)
+    monkeypatch.setattr("coterie.network.transport.muxer.read_tcp_rtt_s_min", lambda _: 60.0)
+
+    async def answer(_: bytes) -> AsyncGenerator[bytes]:
+        yield bytes(4 * MIB)
+
+    async with open_libp2p_node(1) as server, open_libp2p_node(2) as client:
+        await connect(server, client)
+        server.responder = answer
+        await fetch_all(client.network, server.peer, b"x")
+        (link,) = client.libp2p.components.connections.get_session(server.peer).links
+        assert link.coterie_transport._windows.extra_bytes > 0
+
+
+@pytest.mark.libp2p
 @pytest.mark.parametrize("limited", ["server", "client"])
 async def test_concurrent_fetches_share_the_rate_limit(limited: str) -> None:
     async def answer(_: bytes) -> AsyncGenerator[bytes]:

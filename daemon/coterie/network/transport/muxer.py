@@ -106,6 +106,7 @@ class YamuxConnection:
         patch(session.conn, read_msg=self._receive)
         patch(muxed, _write_frame=self._write_frame, stream_buffers=_Buffers(self._check_buffer_limits))
         self._windows = WindowGrowth(muxed.stream_buffers)
+        self._recorded_rtt_s = 0.0
         for layer in iter_layers(muxed):
             if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
                 patch(layer, read_lock=nullcontext(), write_lock=nullcontext())
@@ -171,7 +172,7 @@ class YamuxConnection:
         data = await self._read_record()
         self.last_received_at = trio.current_time()
         self.received_bytes += len(data)
-        self._windows.record_rtt(self.rtt_s)
+        self._record_rtt()
         self._received.set()
         self._is_unthrottled = self._throttle.is_exempt(self._peer)
         if not self._is_unthrottled:
@@ -179,6 +180,15 @@ class YamuxConnection:
             self._charged_messages += messages
             await self._charge(FRAME_S * (1 + messages) + len(data) * BYTE_S)
         return data
+
+    def _record_rtt(self) -> None:
+        """Pass on a new round-trip time, but none below the kernel's, because that would stop all growth for good.
+
+        py-libp2p attributes a response to the latest ping, and a busy daemon starts the time late.
+        """
+        if (rtt_s := self.rtt_s) != self._recorded_rtt_s:
+            self._recorded_rtt_s = rtt_s
+            self._windows.record_rtt(max(rtt_s, read_tcp_rtt_s_min(self._muxed) or 0.0))
 
     async def _charge(self, cost_s: float) -> None:
         if wait_s := self._throttle.charge(self._peer, cost_s, trio.current_time()):
