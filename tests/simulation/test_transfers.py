@@ -99,3 +99,12 @@ def test_distant_machine_takes_a_job_if_the_wait_outlasts_the_transfer(is_cache:
     members = [Member("founder", slots=1), Member("laptop", slots=1)]
     swarm = simulate(members, [slow_link("laptop")], jobs=2, job_s=100.0, is_cache=is_cache)
     assert dict(list_starts(swarm))["laptop"] < COPY_S + 2
+
+
+def test_copies_are_shared_even_if_the_first_member_fails() -> None:
+    servers = [Member(name, slots=1) for name in ("a", "b", "c", "d")]
+    members = [Member("founder", slots=0), *servers]
+    served = simulate(members, [slow_link("founder")]).medium.served_bytes
+    first = max(servers, key=lambda server: served["founder", server.name]).name
+    swarm = simulate(members, [slow_link("founder"), Crash(first, START_S + 2, 1000.0)])
+    assert count_copies(swarm, sender="founder") < 1.3

@@ -238,7 +238,7 @@ class BlobFetcher:
         await download.prepare(source)
         missing_bytes = download.count_missing_bytes()
         is_small = missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES
-        return None if is_small else await self._wait_for_holder(download.cid, nearby[:1])
+        return None if is_small else await self._wait_for_holder(download.cid, nearby[:NEARER_PEERS_MAX])
 
     async def _ensure_present(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
         """Fetch a blob unless an intact copy is present, sharing one transfer among concurrent callers."""

@@ -18,7 +18,8 @@ from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.sync.messages import DISK
 
-UPSTREAM_MAX: Final = 8
+POSSIBLE_HOLDERS_MAX: Final = 8
+"""The number of members that are asked for their copy before a backup is made."""
 
 
 def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId], list[PeerId]]:
@@ -95,9 +96,9 @@ class BlobReplication:
             return
         me, (runners, others) = self.candidates.me, rank_source_fetchers(self.candidates, run)
         ranking = [*runners, *others]
-        upstream = tuple(ranking[: ranking.index(me)][:UPSTREAM_MAX]) if me in ranking else ()
+        upstream = tuple(ranking[: ranking.index(me)]) if me in ranking else ()
         if me in others:
-            yield FetchBlobs((op.source,), (submitter,), submitter, upstream, is_backup=True)
+            yield FetchBlobs((op.source,), (submitter,), submitter, upstream[:POSSIBLE_HOLDERS_MAX], is_backup=True)
         else:
             is_large = any(item.blob == op.source for item in op.large_inputs)
             yield FetchBlobs((op.source,), (submitter,), submitter, upstream if is_large else ())
