@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import cache
 
 import pytest
 
@@ -11,9 +12,10 @@ from coterie_protocols.resources import GIB, MachineStatus, Resources
 from coterie_protocols.stimuli import MachineMeasured
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import FINALITY_VERSION
-from simulation.faults import Fault, MessageLoss, Partition, Pause
+from simulation.faults import Crash, Fault, MessageLoss, Partition, Pause
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_liveness import FAULT_AT_S, LEASE_S, observe_liveness
+from simulation.test_workers import HolderRecorder, get_holders_at
 
 IDLE_FROM_S = 100.0
 SAMPLE_S = 300.0
@@ -21,9 +23,13 @@ INTERVAL_S_MAX = 12.1
 MEMBERS = [Member("founder"), Member("a"), Member("b")]
 
 
-def count_idle_messages(members: Sequence[Member], faults: Sequence[Fault] = ()) -> Counter[str]:
+def count_idle_messages(
+    members: Sequence[Member], faults: Sequence[Fault] = (), *, polls: bool = False
+) -> Counter[str]:
     """Count the frames of each kind and the gossip messages of an idle coterie, whose members must all stay alive."""
     swarm, counts = Swarm(SwarmSettings(seed=1), members, faults), Counter[str]()
+    if polls:
+        HolderRecorder(swarm)
 
     def count(sender: PeerId, receiver: PeerId, data: bytes) -> None:
         counts[type(decode_frame_untrusted(data)).__name__] += 1
@@ -103,3 +109,33 @@ def test_small_changes_in_load_and_disk_space_cause_no_announcement() -> None:
         assert swarm.medium.gossip_count == 0
 
     swarm.run(scenario)
+
+
+def test_holder_of_a_singleton_task_renews_its_lease_with_heartbeats() -> None:
+    counts = count_idle_messages(MEMBERS, polls=True)
+    assert counts["gossip"] == 0
+    assert counts.pop("Heartbeat") == pytest.approx(2 * 2 * SAMPLE_S / 10 + 2 * SAMPLE_S / (LEASE_S / 4), rel=0.1)
+    assert counts.total() <= 20
+
+
+@cache
+def record_holders(*faults: Fault) -> HolderRecorder:
+    swarm = Swarm(SwarmSettings(seed=1, lease_s=LEASE_S), MEMBERS, faults)
+    recorder = HolderRecorder(swarm)
+    swarm.run(lambda swarm: swarm.until(2 * IDLE_FROM_S))
+    return recorder
+
+
+@pytest.mark.parametrize("one_way", [False, True])
+def test_lease_outlasts_a_connection_that_fails_unnoticed(one_way: bool) -> None:
+    (holder,) = get_holders_at(record_holders(), IDLE_FROM_S)
+    other = next(member.name for member in MEMBERS if member.name != holder)
+    cut = Partition(frozenset({holder}), frozenset({other}), IDLE_FROM_S, 1000.0, one_way, notice_s=500.0)
+    assert [at_s for at_s, _ in record_holders(cut).changes if IDLE_FROM_S < at_s < 2 * IDLE_FROM_S] == []
+
+
+def test_singleton_task_of_a_frozen_member_moves_when_its_lease_expires() -> None:
+    (holder,) = get_holders_at(record_holders(), IDLE_FROM_S)
+    changes = record_holders(Crash(holder, IDLE_FROM_S, 500.0, notice_s=500.0)).changes
+    moved_s = next(at_s for at_s, holders in changes if at_s > IDLE_FROM_S and holders)
+    assert LEASE_S <= moved_s - IDLE_FROM_S <= 1.25 * LEASE_S + 1

@@ -84,6 +84,7 @@ class Announcer:
         """The first announcement with the current status."""
         self._published_number = 0
         self._repeated_since: int | None = None
+        self._in_full_until = float("-inf")
         self.get_reached_quotas: Callable[[], tuple[MemberUsage, ...]] = tuple
         self.get_worker_tags: Callable[[], WorkerTags] = lambda: NO_WORKERS
         self.get_connected_hash: Callable[[], bytes] = bytes
@@ -137,6 +138,10 @@ class Announcer:
         """Request an announcement as soon as the rate limit allows."""
         self._is_requested = True
 
+    def announce_in_full(self, until: float) -> None:
+        """Request an announcement, and send no heartbeats before `until`, because a member does not receive them."""
+        self._is_requested, self._in_full_until = True, until
+
     def schedule_greeting(self, now: float) -> None:
         """Schedule an announcement for a peer that does not know this peer's labels and addresses yet.
 
@@ -184,11 +189,10 @@ class Announcer:
         return with_plan if with_plan.plan and len(encode_message(with_plan)) <= GOSSIP_BYTES_MAX else announcement
 
     def abbreviate(self, published: Announcement) -> Heartbeat | None:
-        """Return a heartbeat that can replace the announcement that `publish` has just returned, if that has no news.
-
-        Lease renewals are never replaced, because gossip also carries them around a connection that has just failed.
-        """
-        if self._repeated_since is None or published.claims or published.envelopes or published.plan:
+        """Return a heartbeat to replace the announcement that `publish` has just returned, if that has no news."""
+        if self._repeated_since is None or published.envelopes or published.plan:
+            return None
+        if self._announced_at < self._in_full_until:
             return None
         load_percent = published.machine.load_percent if published.machine else 0
         return Heartbeat(published.boot_ms, published.number, self._repeated_since, published.time_ms, load_percent)

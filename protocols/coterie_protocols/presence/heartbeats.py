@@ -2,6 +2,9 @@
 
 They are sent at the same times as the announcements that they replace, and the receiver expands each into the
 announcement that it stands for. Failure detection is therefore the same with both.
+
+Gossip also carries a lease renewal around a connection that has failed unnoticed, and a heartbeat does not. A member
+that misses renewals therefore asks for announcements before the lease expires (see `RenewalWatch`).
 """
 
 from collections.abc import Iterable
@@ -16,6 +19,8 @@ from coterie_protocols.sync.messages import HEARTBEATS_VERSION, Announcement, He
 
 DISK_TOLERANCE: Final = 0.05
 """The relative change of the free disk space that is not worth an announcement."""
+OVERDUE_LEASE_FRACTION: Final = 0.6
+"""The part of a lease after which two renewals are missing. An observer's lease lasts about as long again."""
 
 
 def has_same_status(new: Announcement, old: Announcement) -> bool:
@@ -56,3 +61,29 @@ def can_send_heartbeats(presence: Presence, members: Iterable[PeerId], connected
         and status.announcement.connected_hash == connected_hash
         for status in statuses
     )
+
+
+class RenewalWatch:
+    """Finds the members whose lease renewals have stopped arriving. Times are monotonic seconds."""
+
+    def __init__(self, lease_s: float) -> None:
+        self._wait_s = OVERDUE_LEASE_FRACTION * lease_s
+        self._overdue_at: dict[PeerId, float] = {}
+
+    def record(self, peer: PeerId, announcement: Announcement, now: float) -> None:
+        """Record a new announcement, after which its sender may renew its claims with heartbeats."""
+        if announcement.claims and announcement.version >= HEARTBEATS_VERSION:
+            self._overdue_at[peer] = now + self._wait_s
+        else:
+            self._overdue_at.pop(peer, None)
+
+    def take_overdue(self, now: float) -> list[PeerId]:
+        """Return the members that have become overdue since the previous call."""
+        overdue = [peer for peer, due in self._overdue_at.items() if due <= now]
+        for peer in overdue:
+            del self._overdue_at[peer]
+        return overdue
+
+    def get_deadline(self) -> float:
+        """Return the time at which the next member becomes overdue."""
+        return min(self._overdue_at.values(), default=float("inf"))

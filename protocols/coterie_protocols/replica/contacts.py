@@ -6,7 +6,7 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.effects import Broadcast, Effect, RememberAddresses, Send, ViewChanged
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import Announcer
-from coterie_protocols.presence.heartbeats import can_send_heartbeats, expand_heartbeat
+from coterie_protocols.presence.heartbeats import RenewalWatch, can_send_heartbeats, expand_heartbeat
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
@@ -41,6 +41,7 @@ class Contacts:
     recovery: StartupRecovery
     duplicate_detector: DuplicateIdentityDetector
     group_keys: GroupKeys
+    renewals: RenewalWatch
 
     def on_connected(self, peer: PeerId, reaction: Reaction) -> None:
         """Record a new connection, and greet the peer if it is a member."""
@@ -110,7 +111,7 @@ class Contacts:
         """Answer or relay a probe. A suspect also announces itself, for the members whose probes cannot reach it."""
         reaction.effects += self.prober.on_probe(peer, probe)
         if probe.about == self.me and probe.by != peer:
-            self.announcer.request_announcement()
+            self.announcer.announce_in_full(until=reaction.now.monotonic + self.lease_s)
 
     def on_announcement(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
         """Handle a member's announcement. The events that it carries must already have been ingested."""
@@ -118,6 +119,7 @@ class Contacts:
         if self.presence.record_announcement(peer, message, reaction.now.monotonic):
             self._record_time(peer, message, reaction)
             self.scheduler.renew_leases(message.claims, peer, reaction.now.monotonic)
+            self.renewals.record(peer, message, reaction.now.monotonic)
             if previous is None or previous.addresses != message.addresses:
                 reaction.effects.append(RememberAddresses(peer, message.addresses))
             if previous is None or _get_offered_capacity(previous) != _get_offered_capacity(message):
@@ -139,6 +141,10 @@ class Contacts:
         now = reaction.now.monotonic
         for suspect in self.presence.refresh(self.state.members, now):
             self._probe(suspect, reaction)
+        for holder in self.renewals.take_overdue(now):
+            if self.presence.get_liveness(holder) == "alive":
+                members = self.presence.list_connected(self.state.members)
+                reaction.effects += self.prober.request_announcements(holder, members, reaction.now)
         self.event_exchange.request_when_due(reaction)
         if self.duplicate_detector.is_probe_due(now):
             members = self.presence.list_connected(self.state.members)
@@ -151,7 +157,9 @@ class Contacts:
             self.event_exchange.on_announcement_sent(reaction)
 
     def _distribute(self, announcement: Announcement, now: float) -> list[Effect]:
-        heartbeat = self.announcer.abbreviate(announcement)
+        """Send an announcement, or a heartbeat in its place. Members expand only those of one daemon per key."""
+        may_abbreviate = not self.scheduler.held.has_user_work() and not self.scheduler.candidates.has_duplicate
+        heartbeat = self.announcer.abbreviate(announcement) if may_abbreviate else None
         if heartbeat and can_send_heartbeats(self.presence, self.state.members, announcement.connected_hash):
             return self._send_to_connected(encode_message(heartbeat))
         data = encode_message(announcement)

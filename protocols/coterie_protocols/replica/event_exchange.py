@@ -178,7 +178,7 @@ class EventExchange:
 
     def _is_in_sync(self) -> bool:
         """Return whether a request would achieve nothing, according to the connected members' last announcements."""
-        if not self._recovery.is_synced or self._scheduler.held or self._clock.get_missing_parents():
+        if not self._recovery.is_synced or self._scheduler.held.has_user_work() or self._clock.get_missing_parents():
             return False
         statuses = map(self._presence.get_status, self._presence.list_connected(self._state.members))
         return {status.announcement and status.announcement.fingerprint for status in statuses} == {

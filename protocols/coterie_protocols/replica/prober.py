@@ -37,14 +37,25 @@ class Prober:
 
         The suspect itself is one of the recipients if it is still connected.
         """
-        candidates = [member for member in members if member != suspect]
-        recipients = [suspect] if suspect in members else []
+        effects = self._send_probes(suspect, [suspect] if suspect in members else [], members, now)
+        self._pending[suspect] = self._number
+        self._presence.suspicions.record_probes(suspect, len(effects))
+        return effects
+
+    def request_announcements(self, peer: PeerId, members: Sequence[PeerId], now: Instant) -> list[Effect]:
+        """Probe a peer through other members without suspecting it, which makes it announce itself by gossip."""
+        return self._send_probes(peer, [], members, now)
+
+    def _send_probes(
+        self, about: PeerId, recipients: list[PeerId], members: Sequence[PeerId], now: Instant
+    ) -> list[Effect]:
+        """Send a new probe to `recipients`, and to random other members up to the fanout."""
+        candidates = [member for member in members if member != about]
         while candidates and len(recipients) < PROBE_FANOUT:
             recipients.append(self._rng.choice(candidates))
             candidates.remove(recipients[-1])
-        self._number = self._pending[suspect] = max(self._number + 1, now.wall_ms)
-        self._presence.suspicions.record_probes(suspect, len(recipients))
-        probe = encode_message(Probe(suspect, self._key.peer_id, self._number))
+        self._number = max(self._number + 1, now.wall_ms)
+        probe = encode_message(Probe(about, self._key.peer_id, self._number))
         return [Send(recipient, probe) for recipient in recipients]
 
     def on_probe(self, sender: PeerId, probe: Probe) -> list[Effect]:

@@ -40,6 +40,7 @@ from coterie_protocols.effects import (
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
+from coterie_protocols.presence.heartbeats import RenewalWatch
 from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
 from coterie_protocols.replica.contacts import Contacts, MemberAddresses
 from coterie_protocols.replica.credentials import Credentials
@@ -252,6 +253,7 @@ class Replica:
             recovery=self._recovery,
             duplicate_detector=self.duplicate_detector,
             group_keys=self.group_keys,
+            renewals=RenewalWatch(lease_s),
         )
         self._messages = MessageDispatcher(
             me=self.me,
@@ -510,6 +512,7 @@ class Replica:
         """Return the monotonic time at which `DeadlineReached` is due, or infinity if nothing is scheduled."""
         times = [
             self._contacts.get_announcement_deadline(),
+            self._contacts.renewals.get_deadline(),
             self.sync.get_deadline(),
             self._state_transfer.deadline(),
             self._offer_acks.deadline(),

@@ -51,7 +51,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
-from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.scheduling.workers import is_for_workers, is_singleton_task
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
 from coterie_protocols.sync.messages import ClaimAck
 
@@ -104,6 +104,11 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
 
     def values(self) -> ValuesView[HeldClaim]:
         return self._held.values()
+
+    def has_user_work(self) -> bool:
+        """Return whether any claim is for something other than a singleton task."""
+        runs = (self._state.run(held.key[0]) for held in self._held.values())
+        return any(run is None or run.submission is None or not is_singleton_task(run.submission.op) for run in runs)
 
     def count_jobs(self) -> int:
         """Return the number of occupied slots."""
