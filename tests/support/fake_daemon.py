@@ -361,6 +361,9 @@ class FakeNetworkReporter:
     def report(self) -> NetworkReport:
         return self.current_report
 
+    async def recheck_reachability(self) -> None:
+        await trio.lowlevel.checkpoint()
+
 
 @contextmanager
 def serve_fake_daemon(

@@ -74,7 +74,8 @@ async def await_admission(
         ) as open_net,
         trio.open_nursery() as nursery,
     ):
-        routers = build_network_router(partial(handshake.build_view, open_net)), build_bootstrap_router(open_net)
+        build_view = partial(handshake.build_view, open_net)
+        routers = build_network_router(build_view, open_net), build_bootstrap_router(open_net)
         serve(partial(handshake.build_pending_error, open_net), routers)
         notify.ready(handshake.activity)
         nursery.start_soon(_cancel_on_event, stopping, nursery.cancel_scope)

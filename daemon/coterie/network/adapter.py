@@ -70,6 +70,10 @@ class Libp2pNetwork:
         """Run every discovery method for missing peers and return the attempts."""
         return await self.components.services.bootstrapper.search_now()
 
+    async def recheck_reachability(self) -> None:
+        """Test again whether other peers can dial this one, unless they can. Wait only briefly for the result."""
+        await self.components.services.reachability.recheck()
+
     def tries(self) -> Sequence[BootstrapAttempt]:
         """Return the most recent bootstrap attempts, oldest first."""
         return self.components.services.bootstrapper.get_history()

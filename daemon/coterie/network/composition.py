@@ -214,8 +214,9 @@ class Composition:
 
 @dataclass(frozen=True, slots=True)
 class NetworkServices:
-    """All enabled components. `bootstrapper` and `exchange` are also in `all`."""
+    """All enabled components. The named ones are also in `all`."""
 
+    reachability: ReachabilityMonitor
     bootstrapper: Bootstrapper
     exchange: Bitswap
     all: tuple[NetworkComponent, ...]
@@ -248,4 +249,4 @@ def make_components(node: Node, blocks: Blocks) -> NetworkServices:
         components.append(create_public_ip_monitor(node))
     bootstrapper = Bootstrapper(node, handshake, methods, BootstrapSettings(), settings.history_file)
     exchange = Bitswap(node, blocks)
-    return NetworkServices(bootstrapper, exchange, (*components, bootstrapper, exchange))
+    return NetworkServices(reachability, bootstrapper, exchange, (*components, bootstrapper, exchange))

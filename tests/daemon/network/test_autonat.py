@@ -1,6 +1,7 @@
 """Tests for AutoNAT: serving dial-back requests and deciding reachability by majority."""
 
 from collections.abc import Sequence
+from math import inf
 
 import pytest
 import trio
@@ -10,10 +11,11 @@ from libp2p.peer.id import ID
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
-from contracts.relay_helpers import UNDIALABLE_SETTINGS, speed_up_relaying
+from contracts.relay_helpers import UNDIALABLE_SETTINGS, reserve, speed_up_relaying
 from coterie.network.addresses import Multiaddr
 from coterie.network.messaging.framing import close_stream, open_stream, read_message, write_message
-from coterie.network.reachability.autonat import AUTONAT_PROTOCOL, RESULT_AGE_S_MAX, DialBackResults
+from coterie.network.reachability import monitor
+from coterie.network.reachability.autonat import AUTONAT_PROTOCOL, RESULT_AGE_S_MAX, AutoNat, DialBackResults
 from coterie_protocols.identity import PeerId
 
 pytestmark = pytest.mark.libp2p
@@ -112,3 +114,23 @@ def test_only_members_confirm_addresses() -> None:
     assert make_results(
         (PUBLIC_ADDRESS, True), ("", True), (PUBLIC_ADDRESS, True), ("/ip4/198.51.100.8/tcp/1", False)
     ).get_confirmed_addresses() == (PUBLIC_ADDRESS,)
+
+
+async def test_recheck_notices_a_forwarded_port_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    speed_up_relaying(monkeypatch)
+    reached = ""
+
+    async def request(*_: object) -> str:
+        return reached
+
+    monkeypatch.setattr(AutoNat, "request_dial_back", request)
+    monkeypatch.setattr(monitor, "RECHECK_WAIT_S_MAX", DEADLINE_S)
+    async with open_libp2p_node(1) as helper, open_libp2p_node(2, UNDIALABLE_SETTINGS) as node:
+        await reserve(node, helper)
+        reached = "/ip4/127.0.0.1/tcp/9"
+        monkeypatch.setattr(monitor, "RECHECK_INTERVAL_S_MIN", inf)
+        await node.libp2p.recheck_reachability()
+        assert node.libp2p.report().nat.reachable == "no"
+        monkeypatch.setattr(monitor, "RECHECK_INTERVAL_S_MIN", 0.0)
+        await node.libp2p.recheck_reachability()
+        assert node.libp2p.report().nat.reachable == "yes"

@@ -80,7 +80,7 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(build_environment_router(daemon, services.shared_values, services.people))
     report = None if services.network_reporter is None else services.network_reporter.report
     checks = HealthChecks(daemon, report, services.triggers, services.notifications, services.shared_values)
-    app.include_router(build_check_router(checks))
+    app.include_router(build_check_router(checks, services.network_reporter))
     if services.executions is not None:
         app.include_router(build_execution_router(daemon, services.executions, uploads))
     if services.oidc is not None:
@@ -94,7 +94,8 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     if services.blobs is not None:
         app.include_router(build_blob_router(services.blobs))
     if services.network_reporter is not None:
-        app.include_router(build_network_router(partial(build_network_view, daemon, services.network_reporter)))
+        build_view = partial(build_network_view, daemon, services.network_reporter)
+        app.include_router(build_network_router(build_view, services.network_reporter))
     if services.audit_log is not None:
         app.include_router(build_policy_router(services.audit_log))
     if services.tasks is not None:

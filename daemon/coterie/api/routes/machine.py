@@ -8,6 +8,7 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routes.network import NetworkReporter
 from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
 from coterie.monitoring.health_checks import ChecksView, HealthChecks
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, NotificationTestView
@@ -17,13 +18,18 @@ from coterie.retention.views import DiskView, FreeBody, FreedView
 JOBS_MAX: Final = 10_000
 
 
-def build_check_router(checks: HealthChecks) -> APIRouter:
+def build_check_router(checks: HealthChecks, network: NetworkReporter | None) -> APIRouter:
     """Create the route /v1/checks."""
     router = APIRouter()
 
     @router.get("/v1/checks", **describe_response(ChecksView))
-    async def look() -> Response:
-        """Run health checks on the daemon and its coterie, and suggest a fix for each problem."""
+    async def look(recheck: bool = False) -> Response:
+        """Run health checks on the daemon and its coterie, and suggest a fix for each problem.
+
+        `recheck` is as for /v1/network.
+        """
+        if recheck and network is not None:
+            await network.recheck_reachability()
         return build_json_response(checks.run_checks())
 
     return router

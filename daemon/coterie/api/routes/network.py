@@ -23,6 +23,10 @@ class NetworkReporter(Protocol):
         """Return the current state of all network components."""
         ...
 
+    async def recheck_reachability(self) -> None:
+        """Test again whether other peers can dial this one, unless they can. Wait only briefly for the result."""
+        ...
+
 
 @dataclass(frozen=True, slots=True)
 class NetworkView:
@@ -46,13 +50,18 @@ def build_network_view(daemon: Daemon, reporter: NetworkReporter) -> NetworkView
     return NetworkView(build_verdict(report, others, local_peer), report, len(others))
 
 
-def build_network_router(build_view: Callable[[], NetworkView]) -> APIRouter:
+def build_network_router(build_view: Callable[[], NetworkView], reporter: NetworkReporter) -> APIRouter:
     """Create the route /v1/network."""
     router = APIRouter()
 
     @router.get("/v1/network", **describe_response(NetworkView))
-    async def network() -> Response:
-        """Report whether and how other peers can reach this one, and suggest fixes if they cannot."""
+    async def network(recheck: bool = False) -> Response:
+        """Report whether and how other peers can reach this one, and suggest fixes if they cannot.
+
+        With `recheck`, an unreachable peer first repeats its test, which takes up to two seconds.
+        """
+        if recheck:
+            await reporter.recheck_reachability()
         return build_json_response(build_view())
 
     return router

@@ -78,7 +78,7 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
 def _fetch_daemon_checks(client: Client) -> Iterator[Check]:
     """Yield the results of the daemon's own health checks. Older daemons do not provide these checks."""
     try:
-        yield from (Check(**fields) for fields in client.checks()["checks"])
+        yield from (Check(**fields) for fields in client.checks(recheck=True)["checks"])
     except RequestRejected as error:
         if error.problem.get("status") != HTTP_NOT_FOUND:
             raise

@@ -59,7 +59,7 @@ def network() -> None:
 def status(socket: Path | None, as_json: bool) -> None:
     """Show whether other peers can reach this one, the path to each member, and how to fix problems."""
     client = get_client(socket)
-    document = client.network()
+    document = client.network(recheck=True)
     if as_json:
         print_json(document)
     else:

@@ -105,17 +105,17 @@ class Client(ExecutionCalls, TaskCalls):
         """Return the members as seen by this peer."""
         return self._call("GET", "/v1/members")
 
-    def network(self) -> NetworkDocument:
-        """Return the connectivity between this peer and the others."""
-        return self._call("GET", "/v1/network")
+    def network(self, *, recheck: bool = False) -> NetworkDocument:
+        """Return the connectivity between this peer and the others. With `recheck`, repeat a failed test first."""
+        return self._call("GET", "/v1/network?recheck=true" if recheck else "/v1/network")
 
     def served_jobs(self, since: str = "") -> ServedJobsDocument:
         """Return the jobs that ran on this machine since an RFC 3339 time."""
         return self._call("GET", f"/v1/policy/log?{urlencode({'since': since})}")
 
-    def checks(self) -> ChecksDocument:
+    def checks(self, *, recheck: bool = False) -> ChecksDocument:
         """Return the results of the daemon's health checks, with suggested fixes."""
-        return self._call("GET", "/v1/checks")
+        return self._call("GET", "/v1/checks?recheck=true" if recheck else "/v1/checks")
 
     def github(self) -> DiscoveryDocument:
         """Return which peers poll the repositories on forges, and the polling status."""

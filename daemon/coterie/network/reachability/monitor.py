@@ -37,6 +37,10 @@ UNREACHABLE_PROBE_INTERVAL_S: Final = 60.0
 """The first probe interval while unreachable. It is short because the user may be setting up port forwarding."""
 RETRY_S: Final = 15.0
 """The first delay before retrying a peer that gave no result. The peer may have been busy, or may not know us yet."""
+RECHECK_INTERVAL_S_MIN: Final = 5.0
+"""The minimum age of a probe that a user can have repeated. Members limit the rate of dial-backs."""
+RECHECK_WAIT_S_MAX: Final = 2.0
+"""How long a user waits for the results. A successful dial-back is quick, but a failing one may have to time out."""
 OBSERVED_MAX: Final = 3
 CONCURRENT_PROBES_MAX: Final = 3
 
@@ -62,6 +66,8 @@ class ReachabilityMonitor:
         self._dial_backs = DialBackResults()
         self._networks = get_local_networks()
         self._probes: dict[PeerId, _Probe] = {}
+        self._recheck_requested = trio.Event()
+        self._next_round_ended = trio.Event()
         self._needed_relay = False
         """Whether this peer needed a relay before the local networks last changed."""
         self._was_untestable = False
@@ -118,8 +124,20 @@ class ReachabilityMonitor:
             nursery.start_soon(self._prober.run)
             nursery.start_soon(self._run_probes)
 
+    async def recheck(self) -> None:
+        """Probe now and restart the backoff if this peer needs a relay, because the user may have forwarded a port."""
+        now = trio.current_time()
+        recent = {peer: probe for peer, probe in self._probes.items() if now - probe.at < RECHECK_INTERVAL_S_MIN}
+        if self.needs_relay and len(recent) < len(self._probes):
+            self._probes = recent
+            self._recheck_requested.set()
+            with trio.move_on_after(RECHECK_WAIT_S_MAX):
+                await self._next_round_ended.wait()
+
     async def _run_probes(self) -> None:
         while True:
+            round_ended, self._next_round_ended = self._next_round_ended, trio.Event()
+            self._recheck_requested = trio.Event()
             previous = self.reachable
             self._check_networks()
             async with trio.open_nursery() as nursery:
@@ -130,7 +148,9 @@ class ReachabilityMonitor:
                 log.info("reachability changed", reachable=self.reachable)
                 self.changed.set()
                 self.changed = trio.Event()
-            await trio.sleep(POLL_INTERVAL_S)
+            round_ended.set()
+            with trio.move_on_after(POLL_INTERVAL_S):
+                await self._recheck_requested.wait()
 
     def _check_networks(self) -> None:
         """Discard all observations and results if the local networks have changed, and request new ones."""
