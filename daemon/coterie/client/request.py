@@ -228,12 +228,15 @@ def upload_tree(
     `is_long_lived` must be readable by any member that may join later. Raise UserError if the tree is too large or is
     the root or home directory.
     """
+    from coterie.source.requirements import find_requirements
     from coterie.source.tree import pack_for_run, pack_source
 
     if root in (Path("/"), get_home_dir()):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
     status = client.status()  # also fails before archiving a large tree if the daemon is not running
-    for_older = is_long_lived or bool(status.get("to_upgrade", True))  # a daemon before 0.3.0 lacks the key
+    for_older = is_long_lived or not status.get("accepts_packed_trees")
+    # Only a tree without any plain files is recognized as one that needs git, and Git LFS files are always plain.
+    for_older = for_older or (bool(workflow) and find_requirements(root, [workflow]).lfs_files)
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
         excluded = (

@@ -389,6 +389,8 @@ class StatusView:
     """The paused jobs on all machines."""
     to_upgrade: tuple[str, ...] = ()
     """The names of the members that must be upgraded before results can become final."""
+    accepts_packed_trees: bool = False
+    """Whether the releases of all members allow a source tree whose files are only in its Git pack."""
     schema: Literal["coterie.status/1"] = "coterie.status/1"
 
 

@@ -952,6 +952,7 @@ class StatusDocument(TypedDict):
     unverified_removal: NotRequired[str]
     pauses: NotRequired[list[PauseDocument]]
     to_upgrade: NotRequired[list[str]]
+    accepts_packed_trees: NotRequired[bool]
     schema: Literal["coterie.status/1"]
 
 

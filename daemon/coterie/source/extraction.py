@@ -120,6 +120,18 @@ def measure_history(tar: Path) -> int | None:
     return None
 
 
+def is_pack_only(file: BinaryIO) -> bool:
+    """Return whether a tree's files are only in its Git pack. This reads at most three headers."""
+    names: set[str] = set()
+    with suppress(BadMessage):  # extracting the tree reports it
+        for entry in _read_entries(file):
+            if entry.name not in HISTORY_ENTRIES - names:
+                return False
+            names.add(entry.name)
+            _skip(file, entry)
+    return PACK_ENTRY in names
+
+
 def _skip(file: BinaryIO, entry: _Entry) -> None:
     file.seek(entry.size + -entry.size % _BLOCK_BYTES, os.SEEK_CUR)
 

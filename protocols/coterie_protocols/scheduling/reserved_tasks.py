@@ -1,7 +1,7 @@
 """Keeps members with an older release, which may join at any time, from claiming tasks that they would mishandle.
 
-Such a member would start a protected task without a grant, run a whole called workflow for one of its tasks, and
-ignore the restrictions of a debug run.
+Such a member would start a protected task without a grant, run a whole called workflow for one of its tasks,
+ignore the restrictions of a debug run, and find no files in a source tree that has only a Git pack.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,7 @@ from coterie_protocols.scheduling.approval import get_gate
 
 
 def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...]:
-    """Add RELEASE_LABEL to tasks of `run` if it has protected tasks or calls, or is a debug run.
+    """Add RELEASE_LABEL to tasks of `run` if it has protected tasks or calls, is a debug run, or is reserved.
 
     Only approvers claim gates anyway. A debug run also loses fail-fast, which would cancel its paused jobs.
     """
@@ -22,9 +22,16 @@ def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...
     is_affected = (
         run.is_debug or run.guarantee == "at-most-once" or any(task.protected or task.role for task in run.tasks)
     )
-    if run.rules < RULES_V3 or not is_affected:
+    is_reserved = run.source is not None and all(RELEASE_LABEL in task.labels for task in run.tasks)
+    if not is_reserved and (run.rules < RULES_V3 or not is_affected):
         return tuple(tasks)
-    return tuple(
-        task if RELEASE_LABEL in task.labels or get_gate(task) else replace(task, labels=(*task.labels, RELEASE_LABEL))
-        for task in tasks
-    )
+    return tuple(task if get_gate(task) else _add_label(task) for task in tasks)
+
+
+def reserve_run(run: Submit) -> Submit:
+    """Reserve all tasks of a run, including those that replace its placeholders and those of its reruns."""
+    return replace(run, tasks=tuple(map(_add_label, run.tasks)))
+
+
+def _add_label(task: TaskSpec) -> TaskSpec:
+    return task if RELEASE_LABEL in task.labels else replace(task, labels=(*task.labels, RELEASE_LABEL))

@@ -58,6 +58,8 @@ REUSE_VERSION: Final = 6
 """The first version that tells a reused result from that of a job that ran."""
 HEARTBEATS_VERSION: Final = 6
 """The first announcement version whose senders accept a `Heartbeat` in place of an announcement."""
+PACKED_TREES_VERSION: Final = 6
+"""The first version that keeps older members from the jobs of a source tree that has only a Git pack."""
 VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

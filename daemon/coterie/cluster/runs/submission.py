@@ -19,6 +19,7 @@ from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources, RemoteFinder
+from coterie.source.extraction import is_pack_only
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
@@ -27,6 +28,7 @@ from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
+from coterie_protocols.scheduling.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
@@ -114,7 +116,7 @@ class Submitter:
         request = self.attach_provenance(request, provenance)
         request = replace(request, git=request.git.with_pause(request.pause_s))
         request = await self.resolve_called_workflows(apply_event_context(request), find_shared)
-        return plan_submission(
+        op = plan_submission(
             request,
             source,
             self._blobs,
@@ -123,6 +125,13 @@ class Submitter:
             trigger_key,
             self.skips_other_platforms,
         )
+        return reserve_run(op) if provenance is None and self._is_pack_only(source) else op
+
+    def _is_pack_only(self, source: Cid | None) -> bool:
+        if source is None or not self._blobs.has(source):
+            return False
+        with self._blobs.open_blob(source) as file:
+            return is_pack_only(file)
 
     def attach_provenance(self, request: SubmitRequest, provenance: Provenance | None = None) -> SubmitRequest:
         """Replace any provenance that a client supplied, by default with that of the repository that it names."""

@@ -42,7 +42,7 @@ from coterie.runner.job_helpers.submitted_source import (
     update_submodules,
     write_files,
 )
-from coterie.source.extraction import read_history, unpack_source
+from coterie.source.extraction import is_pack_only, read_history, unpack_source
 from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -158,6 +158,9 @@ def _read_history(archive: Path) -> HistoryFacts | None:
         log_line("The submitted source is not a Git repository, so the workspace has no Git history.")
         return None
     if shutil.which("git") is None:
+        with archive.open("rb") as file:
+            if is_pack_only(file):
+                raise UserError("git is not installed on this machine, and the submitted files are in a Git pack")
         log_line("##[warning]git is not installed, so the workspace has no Git history")
         return None
     return facts

@@ -1,0 +1,43 @@
+"""Tests that a source tree whose files are only in its Git pack never results in an empty checkout."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock
+
+from coterie.runner.job_helpers import checkout
+from coterie.source.tree import pack_for_run
+from coterie_protocols.clock.ops import RULES_V2, TaskSpec
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import RELEASE_LABEL
+from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
+from daemon.cluster.test_debug_runs import get_op
+from daemon.cluster.test_shared_values import ADMIN, Team
+from support.checkout_harness import CheckoutHarness
+from support.service_harness import REQUEST
+
+
+def pack(directory: Path, *, for_others: bool) -> Path:
+    (directory / "checkout").mkdir()
+    pack_for_run(CheckoutHarness(directory / "checkout").root, directory / "source.tar", [], for_others)
+    return directory / "source.tar"
+
+
+@pytest.mark.parametrize("has_plain_files", [False, True])
+async def test_older_members_cannot_take_the_jobs(
+    has_plain_files: bool, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team = Team(tmp_path)
+    async with team.start(ADMIN) as admin:
+        run = await admin.harness.service.submit(REQUEST, pack(tmp_path, for_others=has_plain_files))
+        op = get_op(admin.harness, run.run)
+    combinations = reserve_tasks(replace(op, rules=RULES_V2), [TaskSpec("a (1)", "a", (), ())])  # as in a later rerun
+    assert {RELEASE_LABEL in task.labels for task in (*op.tasks, *combinations)} == {not has_plain_files}
+
+
+def test_checkout_without_git_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    archive = pack(tmp_path, for_others=False)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(UserError, match="git is not installed"):
+        checkout._read_history(archive)
