@@ -4,14 +4,20 @@ import json
 
 import pytest
 
+from coterie.cluster.repository_records import record_job_edit, record_job_push
+from coterie.forge.api import PAGE_ITEMS
+from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.workflow_modes import write_modes
+from coterie.source.git.changes import NULL_SHA
 from support.gitea import ADMIN, serve_gitea
+from support.real_daemon import until
 from support.relay_comparison import open_gitea_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
 pytestmark = pytest.mark.needs_tool("gitea")
 
 API = "/repos/acme/app"
+WRITE = {"contents": "write", "pull-requests": "write"}
 PRIVATE = ("email", "is_admin", "last_login", "login_name", "prohibit_login", "permissions", "internal_tracker")
 
 
@@ -35,7 +41,7 @@ async def test_side_effects_lookups_and_payloads(tmp_path):
         assert payloads.keys() == {"pull_request", "release"}
         assert [key for key in PRIVATE for text in payloads.values() if f'"{key}"' in text] == []
 
-        async with open_gitea_job(gitea, tmp_path, "acme/app", {"contents": "write", "pull-requests": "write"}) as job:
+        async with open_gitea_job(gitea, tmp_path, "acme/app", WRITE) as job:
             result = await job.run_in_checkout("git push origin HEAD:refs/tags/app/V2 || git push origin :refs/tags/v1")
             assert "would publish its draft release" in result.stdout
             assert "would turn its release into a draft" in result.stdout
@@ -48,6 +54,46 @@ async def test_side_effects_lookups_and_payloads(tmp_path):
         work.git("push", "--quiet", "origin", "main:refs/tags/App/v2", ":refs/tags/v1")
         drafts = {item["tag_name"]: item["draft"] for item in gitea.request("GET", f"{API}/releases")}
         assert drafts == {"v1": True, "App/v2": False}, "without the relay, Gitea does both"
+
+
+async def test_a_job_gains_nothing_from_a_draft_or_a_scheduled_merge(tmp_path, monkeypatch):
+    with serve_gitea() as gitea:
+        work = gitea.create_repository("app", tmp_path / "work")
+        work.commit({f"{WORKFLOWS_DIR}/ci.yml": f"on: {{release: {{types: [published]}}}}\n{JOBS}"})
+        work.git("checkout", "--quiet", "-b", "fix")
+        work.commit({"a": "1"})
+        work.git("push", "--quiet", "origin", "main", "fix")
+        harness = RepositoryHarness(tmp_path, gitea.get_environment())
+        async with harness.start(), open_gitea_job(gitea, tmp_path, "acme/app", WRITE) as job:
+            view = await harness.service.add(f"{gitea.url}/acme/app", "", "", None)
+            await job.run_in_checkout("git push origin HEAD:refs/tags/v1 HEAD:refs/tags/v2")
+            drafts = [{"tag_name": tag, "draft": True} for tag in ("v1", "v2")]
+            ids = [(await job.call_api("POST", f"{API}/releases", draft)).json()["id"] for draft in drafts]
+            for update in job.pushes:
+                await record_job_push(harness.peer, view.id, update.ref, update.old or NULL_SHA, update.new)
+            for key, text in job.edits.items():
+                await record_job_edit(harness.peer, view.id, key, text)
+            # Gitea treats this push as it does the job's, if that is still in its queue.
+            work.git("push", "--quiet", "origin", "+fix:refs/tags/v1")
+            assert not gitea.request("GET", f"{API}/releases/{ids[0]}")["draft"]
+            monkeypatch.setattr(job_pushes, "OUTCOME_S_MAX", 0.0)
+            await harness.poll()
+            gitea.request("PATCH", f"{API}/releases/{ids[1]}", {"draft": False})
+            await harness.poll()
+            assert [plan.git.ref for plan in harness.list_plans()] == ["refs/tags/v2"]
+
+            gitea.request("POST", f"{API}/branch_protections", {"rule_name": "main", "required_approvals": 1})
+            number = gitea.open_pull_request("acme/app", "fix")
+            file = {"branch": "fix", "content": "MQ==", "message": "b"}
+            for _ in range(3):
+                gitea.request("POST", f"{API}/issues/{number}/comments", {"body": "An earlier page"})
+            monkeypatch.setitem(PAGE_ITEMS, "gitea", 2)
+            until(lambda: gitea.request("GET", f"{API}/pulls/{number}")["mergeable"], bool, 30)
+            gitea.request("POST", f"{API}/pulls/{number}/merge", {"Do": "merge", "merge_when_checks_succeed": True})
+            assert "is set to merge automatically" in (await job.call_api("POST", f"{API}/contents/b", file)).text
+            assert "cancel that first" in (await job.call_api("PATCH", f"{API}/pulls/{number}", {"base": "a"})).text
+            gitea.request("DELETE", f"{API}/pulls/{number}/merge")
+            assert (await job.call_api("POST", f"{API}/contents/b", file)).is_success
 
 
 @pytest.mark.nightly

@@ -1,6 +1,7 @@
 """Writes the replicated state of repositories. It is read through `replica.coterie.repositories`."""
 
 import hashlib
+import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -64,6 +65,15 @@ def build_job_push_key(ref: str, after: str) -> str:
 def build_release_edit_key(tag: str, nonce: str) -> str:
     """Return the key of the note that announces a job's change to a tag's release, until its outcome is recorded."""
     return build_job_push_key(f"{RELEASES}/{tag}", nonce)
+
+
+def build_tag_push_key(tag: str, nonce: str) -> str:
+    """Return the key of the note that announces a job's push of a tag, while the forge may still be processing it.
+
+    Tags that differ only in case or accents share a key, because a forge's database may not tell them apart.
+    """
+    letters = unicodedata.normalize("NFKD", tag).casefold().encode("ascii", "ignore").decode()
+    return build_job_push_key(f"push of tag {letters}", nonce)
 
 
 def build_commit_edit_key(ref: str, nonce: str) -> str:

@@ -16,7 +16,7 @@ from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.push_recorder import PushRecorder
 from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.side_effects import reject_emptying_push
+from coterie.forge.relay.side_effects import TAG_WAIT_S_MAX, reject_emptying_push, wait_for_tag
 from coterie.forge.relay.upstream import Upstream
 from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
@@ -319,3 +319,16 @@ async def test_a_job_cannot_make_gitea_mark_a_pull_request_as_merged(bare, detec
     rules = build_gitea_rules({"": {"autodetect_manual_merge": detects_merges}, "/pulls": [pull]})
     with pytest.raises(RelayError, match="mark it as merged") if detects_merges else nullcontext():
         await reject_emptying_push(rules, [RefUpdate("refs/heads/topic", "", main)], Quarantine(bare.directory))
+
+
+@pytest.mark.parametrize(("processed_s", "waited_s"), [(0, 0), (1, 1), (60, TAG_WAIT_S_MAX)])
+async def test_a_draft_waits_until_gitea_has_processed_its_tag(processed_s, waited_s, autojump_clock):
+    feed, commit, started_at = [], "a" * 40, trio.current_time()
+    entry = {"ref_name": "refs/tags/v1", "content": f'{{"HeadCommit":{{"Sha1":"{commit}"}}}}'}
+    rules = build_gitea_rules({"/activities/feeds": feed})
+    with trio.move_on_after(processed_s):
+        await wait_for_tag(rules, "v1", commit)
+    if processed_s < TAG_WAIT_S_MAX:
+        feed.append(entry)
+        await wait_for_tag(rules, "v1", commit)
+    assert trio.current_time() - started_at == pytest.approx(waited_s, abs=0.3)

@@ -27,7 +27,7 @@ from coterie.forge.relay.ref_names import (
     resembles_commit,
 )
 from coterie.forge.relay.ref_rules import WORKFLOWS_DENIED, RefRules
-from coterie.forge.relay.side_effects import reject_empty_pull_request, wait_for_tag
+from coterie.forge.relay.side_effects import reject_empty_pull_request, reject_retargeted_merge, wait_for_tag
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 Fields = Mapping[str, Any]
@@ -171,6 +171,7 @@ class WriteChecker:
             stored = await self._fetch(path)
             if base != get_string_at(stored, "base", "ref"):
                 deny_to_dependabot(self.rules.grant, "change the base of a pull request")
+                await reject_retargeted_merge(self.rules, int(path.rpartition("/")[2]))
                 await reject_empty_pull_request(self.rules, base, get_string_at(stored, "head", "sha"))
         return checked
 

@@ -33,7 +33,7 @@ from coterie.forge.relay.git_protocol import (
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.side_effects import reject_emptying_push, reject_release_changes
+from coterie.forge.relay.side_effects import announce_tags, reject_emptying_push, reject_release_changes
 from coterie.forge.relay.upstream import Upstream
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
 from coterie.source.git.git_command import GitFailed
@@ -135,6 +135,7 @@ class GitRelay:
                     await copy.import_pack(body)
                 await reject_emptying_push(self.rules, push.updates, copy)
                 recorded = await self.rules.authorize(push.updates, copy)
+                await announce_tags(self.rules, recorded)
                 if grant.host is None and not grant.url.startswith("/"):
                     await self._push_copy(push, recorded, copy)
                     return _build_result(PUSH, encode_report(push))

@@ -1,4 +1,4 @@
-"""Asks the forge whether a branch or tag is protected.
+"""Asks the forge whether a branch or tag is protected, or is about to be merged.
 
 The relay's credential may be exempt from these rules, so the forge cannot be relied on to enforce them for a job.
 """
@@ -10,14 +10,18 @@ from urllib.parse import quote
 import regex
 from wcmatch import fnmatch, glob
 
-from coterie.forge.api import GitHubApi
+from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.branch_rules import GITEA_GLOB_FLAGS
 from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.repositories.forge_queries import list_pull_requests
+from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.responses import ApiError, RateLimited
 
 T = TypeVar("T")
 
 MATCH_S_MAX: Final = 1.0
+TIMELINE_PAGES_MAX: Final = 40
+_AUTO_MERGE_STATES: Final = {"pull_scheduled_merge": True, "pull_cancel_scheduled_merge": False}
 _PARTIAL_RULES: Final = ("creation", "deletion", "non_fast_forward", "required_linear_history", "copilot_code_review")
 """The rules of GitHub's rulesets that allow an ordinary commit. A rule that is not known here blocks every update."""
 
@@ -57,6 +61,33 @@ async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) ->
             if _covers_tag(ruleset, update.ref) and any(rule["type"] in restrictions for rule in ruleset["rules"]):
                 return True
     return False
+
+
+async def find_auto_merge(api: GitHubApi, full_name: str, branch: str) -> int | None:
+    """Return an open pull request from a branch that Gitea or Forgejo will merge by itself, whatever is pushed to it.
+
+    Raise ApiError on failure.
+    """
+    for pull in () if api.host.kind == "github" else await list_pull_requests(api, full_name) or ():
+        is_affected = pull["state"] == "open" and not is_from_fork(pull) and get_head_branch(pull) == branch
+        if is_affected and await has_auto_merge(api, full_name, int(pull["number"])):
+            return int(pull["number"])
+    return None
+
+
+async def has_auto_merge(api: GitHubApi, full_name: str, number: int) -> bool:
+    """Return whether Gitea or Forgejo will merge a pull request by itself. Raise ApiError on failure.
+
+    Only the timeline shows this, and its pages have no links. One that is too long counts as a yes.
+    """
+    timeline, is_enabled = f"/repos/{full_name}/issues/{number}/timeline", False
+    for page in range(1, TIMELINE_PAGES_MAX + 1):
+        with (await api.get(timeline, {"page": page, "limit": PAGE_ITEMS[api.host.kind]})).read() as events:
+            if not events:
+                return is_enabled
+            for event in events:
+                is_enabled = _AUTO_MERGE_STATES.get(event["type"], is_enabled)
+    return True
 
 
 async def _list_values(

@@ -14,7 +14,7 @@ from coterie.forge.relay.closing_keywords import reject_foreign_closing, reject_
 from coterie.forge.relay.dependabot_rules import authorize_dependabot_ref
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant, RelayError
-from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
+from coterie.forge.relay.protection import find_auto_merge, is_branch_protected, is_tag_protected
 from coterie.forge.relay.push_checks import Quarantine, open_quarantine
 from coterie.forge.relay.ref_names import BRANCH, TAG, is_valid_ref
 from coterie.forge.tokens import build_git_authorization
@@ -124,7 +124,13 @@ class RefRules:
         api, repository, name = self.create_api(), self.grant.repository.full_name, update.ref.split("/", 2)[2]
         if update.ref.startswith(BRANCH) and await is_branch_protected(api, repository, name, kinds):
             raise RelayError(f"the job's token cannot change the protected branch {name}")
-        if update.ref.startswith(TAG) and await is_tag_protected(api, repository, update):
+        if update.ref.startswith(BRANCH) and update.new:
+            if number := await find_auto_merge(api, repository, name):
+                raise RelayError(
+                    f"the job's token cannot change {name}, because pull request #{number} is set to merge "
+                    "automatically, and would take the job's commits with it; cancel the auto-merge first"
+                )
+        elif update.ref.startswith(TAG) and await is_tag_protected(api, repository, update):
             raise RelayError(f"the job's token cannot change the protected tag {name}")
 
     def create_api(self) -> GitHubApi:

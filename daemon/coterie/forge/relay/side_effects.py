@@ -3,6 +3,7 @@
 `forge/repositories/job_effects.py` recognizes the side effects that follow from a job's recorded pushes.
 """
 
+import secrets
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -10,9 +11,10 @@ from urllib.parse import quote
 
 import trio
 
+from coterie.cluster.repository_records import build_tag_push_key
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.protection import fetch_optional
+from coterie.forge.relay.protection import fetch_optional, has_auto_merge
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_names import BRANCH, TAG
 from coterie.forge.relay.ref_rules import RefRules
@@ -47,6 +49,17 @@ async def reject_release_changes(rules: RefRules, updates: Sequence[RefUpdate]) 
             )
 
 
+async def announce_tags(rules: RefRules, updates: Sequence[RefUpdate]) -> None:
+    """Tell pollers that a push may still publish drafts. Raise UserError on failure.
+
+    The forge processes a push from a queue, so a job can create a draft after `reject_release_changes` has looked.
+    """
+    if rules.grant.host is not None and rules.grant.host.kind != "github":
+        for update in (update for update in updates if update.new and update.ref.startswith(TAG)):
+            key = build_tag_push_key(update.ref.removeprefix(TAG), secrets.token_hex(4))
+            await rules.grant.record_edit(key, update.new)
+
+
 async def reject_empty_pull_request(rules: RefRules, base: str, head: str) -> None:
     """Deny a base branch that contains the commit `head`. Raise RelayError or GitFailed.
 
@@ -58,6 +71,13 @@ async def reject_empty_pull_request(rules: RefRules, base: str, head: str) -> No
         tip, commit = await copy.read_ref(BRANCH + base), await copy.find_commit(head)
         if tip and commit and not await copy.run_git("rev-list", "--max-count=1", commit, "--not", tip):
             raise RelayError(f"No commits between {base} and {head[:7]}", 422)  # actions look for GitHub's wording
+
+
+async def reject_retargeted_merge(rules: RefRules, number: int) -> None:
+    """Deny a new base for a pull request that the forge would then merge into it. Raise RelayError or ApiError."""
+    host, full_name = rules.grant.host, rules.grant.repository.full_name
+    if host is not None and host.kind != "github" and await has_auto_merge(rules.create_api(), full_name, number):
+        raise RelayError(f"pull request #{number} is set to merge automatically; to change its base, cancel that first")
 
 
 async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], copy: Quarantine) -> None:

@@ -15,6 +15,7 @@ from coterie.cluster.repository_records import (
     build_commit_edit_key,
     build_job_push_key,
     build_release_edit_key,
+    build_tag_push_key,
     read_notes,
     update_notes,
 )
@@ -153,6 +154,12 @@ class JobPushes:
         keys = [key for key in self.peer.replica.coterie.get_notes(self._topic) if key.startswith(prefix)]
         self._handled |= dict.fromkeys(keys, "")
         return bool(keys)
+
+    def may_have_published(self, release_id: int, tag: str) -> bool:
+        """Return whether jobs have written a release and have also pushed its tag lately, which publishes a draft."""
+        prefix = EDIT_PREFIX + build_tag_push_key(tag, "")
+        is_pushed = any(key.startswith(prefix) for key in self.peer.replica.coterie.get_notes(self._topic))
+        return is_pushed and any(new.startswith(f"{release_id}-") for _, new in self.list_moves(RELEASES))
 
     def find_edits(self, number: int) -> set[str]:
         """Return the fingerprints of the changes that jobs made to a pull request.

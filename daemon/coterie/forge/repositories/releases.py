@@ -79,6 +79,7 @@ async def sync_releases(
             is_by_job = is_by_job or job_pushes.take_unrecorded_release(release["tag_name"])
             # A person may publish a draft that a job has created.
             is_by_job |= "created" in actions and get_string_at(release, "author", "login") in FORGE_ACTIONS_USERS
+            is_by_job |= "published" in actions and job_pushes.may_have_published(id_, release["tag_name"])
             is_by_job |= actions == ["unpublished"] and job_pushes.has_deleted(ref)  # a release needs its tag
             if not is_by_job and ref in refs and workflows.subscription.allows(ref):
                 events = [_build_event(action, release, new, ref, refs[ref]) for action in actions]
