@@ -371,8 +371,9 @@ async def test_the_token_of_the_prefilled_link_is_enough_unless_a_rule_must_chan
     assert world.count_deployments() == [(1, 0), (0, 1)]
 
 
-async def test_an_app_from_the_migration_is_enough_to_change_a_rule(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("is_private", "is_bound"), [(False, True), (False, False), (True, True)])
+async def test_an_app_from_the_migration_can_change_rules_only_if_one_is_known_to_need_it(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys, is_private: bool, is_bound: bool
 ) -> None:
     github, config, restarts = world.github, tmp_path / "coterie.yaml", []
     config.write_text(f"data_dir: {tmp_path}\n")
@@ -390,10 +391,17 @@ async def test_an_app_from_the_migration_is_enough_to_change_a_rule(
     monkeypatch.setattr("coterie.cli.forge.app.get_client", Mock())
     monkeypatch.setattr("coterie.cli.admin.detach.restart_daemon", restarts.append)
     monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
-    world.repo.has_app = True
+    world.repo.has_app, world.repo.private = True, is_private
+    if not is_bound:
+        world.repo.protection[0]["app_id"] = None
     await trio.to_thread.run_sync(set_up_app, world.url, None, config)
     settings = load_settings(config).github
     assert (restarts, settings.app_host) == ([None], github.url)
+    may_write = is_bound and not is_private
+    assert github.app_permissions["administration"] == ("write" if may_write else "read")
+    assert ("write access to Administration" in capsys.readouterr().err) == may_write
+    if not may_write:
+        return
 
     world.harness.environment = environment
     world.harness.restart(app=read_app_key(settings.app_id, settings.app_key, unix_ms, settings.app_host))

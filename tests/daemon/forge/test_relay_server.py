@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
@@ -11,13 +12,17 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import parse_host
+from coterie.forge.relay import loops
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.server import RelayServer
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.runner.plans import RunPlanCache
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.clock.ops import RunFacts
+from coterie_protocols.clock.ops import RunFacts, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.document import encode_submission
@@ -34,18 +39,31 @@ permissions: write-all
 jobs:
   t: {runs-on: x, permissions: {contents: write, issues: write, pages: write}, steps: [{run: "true"}]}
 """
+WANTED = {**WRITE_ALL, "administration": "write"}
 FETCHED = Provenance("id", "github", is_added=True, is_fetched=True)
 REPOSITORY = Repository("id", "forge.test/acme/app", "added", "github", "acme/app")
 
 
-async def request_token(tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, **facts):
+async def request_token(
+    tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, token="", **facts
+):
     """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed."""
-    submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, RunMetadata(), {"ci.yml": WORKFLOW})
+    files = {"ci.yml": WORKFLOW.replace("pages: write", "pages: write, administration: write")}  # the parser rejects it
+    submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, RunMetadata(actor="bot"), files)
     history, blobs = EventBuilder(), BlobStore(tmp_path / "blobs", 10_000_000)
     plan = blobs.put(encode_submission(submission))
     blobs.close()
     members = {number: history.join(number).header.author for number in (2, 3)}
-    run = run_of(history.write(1, replace(submit(), plan=plan, facts=RunFacts(provenance=provenance, **facts))))
+    run = run_of(
+        history.write(
+            1,
+            replace(
+                submit(occasion=TriggerKey("ci.yml", "push/1")),
+                plan=plan,
+                facts=RunFacts(provenance=provenance, **facts),
+            ),
+        )
+    )
     claimed = history.write(2, claim(run))
     if has_ended:
         history.write(2, done(run, claimed))
@@ -60,7 +78,7 @@ async def request_token(tmp_path, provenance=FETCHED, *, asker=2, has_ended=Fals
     client, stream = trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery, client:
         nursery.start_soon(server.handle_stream, members[asker], stream)
-        await send_message(client, RelayRequest(run=run, claim=claimed.cid, permissions=WRITE_ALL))
+        await send_message(client, RelayRequest(run=run, claim=claimed.cid, permissions=WANTED, token=token))
         return await receive_message(client, RelayReply)
 
 
@@ -90,6 +108,7 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
     def respond(request):
         requests.append(request)
         installation = {"id": 7, "permissions": {"contents": "write", "issues": "read", "workflows": "write"}}
+        installation["permissions"]["administration"] = "write"
         return httpx.Response(200, json={**installation, "token": "ghs_1", "expires_at": "2030-01-01T00:00:00Z"})
 
     transport = httpx.MockTransport(respond)
@@ -105,3 +124,14 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
     app = AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms)
     reply = await request_token(tmp_path / "dependabot", app=app, untrusted="dependabot")
     assert (reply.token, reply.permissions["contents"]) == ("", "write"), "GitHub could not limit it to some branches"
+
+
+async def test_the_pushes_of_a_job_go_through_the_loop_guard_of_its_run(tmp_path, monkeypatch):
+    connection = Mock(return_value=Mock(serve=AsyncMock()))
+    monkeypatch.setattr("coterie.forge.relay.server.RelayConnection", connection)
+    monkeypatch.setattr(loops, "ROUNDS_MAX", 0)
+    await request_token(tmp_path, token="of-the-job")
+    rules, update = connection.call_args.args[0], RefUpdate("refs/heads/a", "a" * 40, "b" * 40)
+    monkeypatch.setattr(RefRules, "check", AsyncMock(return_value=[update]))
+    with pytest.raises(RelayError, match="a job here pushed, and bot pushed"):
+        await rules.authorize([update], None)

@@ -88,8 +88,12 @@ def set_up_app(location: str, socket: Path | None, config: Path | None) -> None:
     host, owner = parse_host(server, os.environ), full_name.partition("/")[0]
     if not load_settings(config).github.app_id:
         organization = owner if trio.run(_is_organization, host, owner) else ""
-        print_message("the App asks for write access to Administration, so that --move can change required checks")
-        created, _ = _create_app(host, organization, config, 0, changes_rules=True)
+        if bound := trio.run(_list_bound_checks, host, full_name):
+            print_message(
+                "the App asks for write access to Administration, so that --move can change the rules that accept "
+                f"{', '.join(map(repr, bound))} only from GitHub Actions; no job gets that access"
+            )
+        created, _ = _create_app(host, organization, config, 0, changes_rules=bool(bound))
         print_message(f"install it on {full_name} at {created.install_url}")
     trio.run(_wait_for_installation, host, full_name, config)
     print_message("restarting the daemon, so that it uses the App")
@@ -121,6 +125,23 @@ async def _is_organization(host: "Host", owner: str) -> bool:
         except ApiError as error:
             hint = "create the App with `coterie github app`, and repeat this command"
             raise UserError(f"cannot tell whether {owner} is an organization: {error.message}", hint) from None
+
+
+async def _list_bound_checks(host: "Host", full_name: str) -> list[str]:
+    """Return the required checks that only Actions may provide. Without a token, a private repository shows none."""
+    from coterie.forge.api import GitHubApi, http_client
+    from coterie.forge.branch_rules import fetch_branch_rules, identify_sources
+    from coterie.forge.responses import ApiError
+    from coterie.forge.tokens import find_token
+
+    async with http_client() as http:
+        api = GitHubApi(host, await find_token(host, os.environ), http)
+        try:
+            checks = await identify_sources(api, await fetch_branch_rules(api, full_name) or (), "")
+        except ApiError as error:  # the plan reads the rules again, as the App
+            print_message(f"cannot read the branch rules yet: {error.message}")
+            return []
+    return sorted({check.name for check in checks if check.source == "actions"})
 
 
 async def _wait_for_installation(host: "Host", full_name: str, config: Path | None) -> None:

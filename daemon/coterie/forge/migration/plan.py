@@ -109,7 +109,8 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
         url = build_token_url(state.repository.server_url, state.repository.full_name, administration="write")
         yield (
             "the move changes the source of a required check, which takes write access to Administration; an "
-            f"administrator's `gh auth login` and an App from --app have it, and so has this token: {url}"
+            "administrator's `gh auth login` has it; if your App lacks it, add it under Permissions in the App's "
+            f"settings; or use this token: {url}"
         )
     for item in chosen:
         if item.pushes_without_permission and not (item.has_own_secrets or handover.grants_write):
