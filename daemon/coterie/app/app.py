@@ -244,8 +244,7 @@ async def _serve(
         log.info("stopping")
         async with trio.open_nursery() as shutdown_nursery:
             shutdown_nursery.start_soon(components.executions.stop)
-            # The members restart the jobs of a removed machine, and would not accept its results.
-            shutdown_nursery.start_soon(partial(peer.stop, finish=settings.shutdown == "finish" and not peer.removal))
+            shutdown_nursery.start_soon(partial(peer.stop, finish=settings.shutdown == "finish"))
         if stop_requested.is_set():
             control.socket.close()  # no other server follows, so new clients must not wait
         nursery.cancel_scope.cancel()

@@ -440,11 +440,12 @@ class Peer:
     async def stop(self, finish: bool) -> None:
         """Release the running tasks and announce the shutdown.
 
-        If `finish` is true, first wait up to `finish_timeout_s` for the tasks to finish.
+        If `finish` is true, first wait up to `finish_timeout_s` for the tasks to finish. A removed machine does not,
+        because the members restart its tasks and would not accept their results.
         """
         self._tasks.prepare_shutdown()
         with trio.move_on_after(self._settings.stop_timeout_s):
-            if finish:
+            if finish and not self.removal:
                 with trio.move_on_after(self._settings.finish_timeout_s):
                     await self._stop_and_wait(finish=True)
             if not self._idle.is_set():

@@ -99,3 +99,12 @@ def test_an_installation_token_is_limited_and_expires(github):
         later = github.clock() + 3601
         github.clock = lambda: later
         assert http.get("/repos/acme/app/releases").status_code == 401
+
+
+def test_a_burst_of_writes_meets_the_secondary_rate_limit(github, monkeypatch):
+    monkeypatch.setattr("support.fake_forge.forge.WRITE_LIMITS", ((60, 2),))
+    path = f"/repos/acme/app/statuses/{github.state.push('acme/app', {'a': 'b'}).commit}"
+    with httpx.Client(base_url=github.url, headers=HEADERS) as http:
+        responses = [http.post(path, json={"state": "success", "context": "a"}) for _ in range(3)]
+    assert [response.status_code for response in responses] == [201, 201, 403]
+    assert "Retry-After" in responses[-1].headers

@@ -23,9 +23,12 @@ from coterie.forge.app_key import REFUSED_AGE_S_MAX
 from coterie.forge.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
 from coterie.forge.app_manifest import CreatedApp, ManifestFlow
 from coterie.forge.hosts import parse_host
+from coterie.forge.runners.provider import RunnerProvider
+from coterie.forge.runners.scopes import RunnerConfig
 from coterie.forge.sync import listing
 from coterie.forge.sync.outages import find_alerts, find_outages
 from coterie.forge.tokens import build_token_url
+from coterie.monitoring.alert_metrics import AlertMetrics
 from coterie.monitoring.health_checks import HealthChecks
 from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.settings.settings import load_settings
@@ -199,6 +202,8 @@ async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryH
     triggers = TriggerServices(None, None, harness.service, find_outages=partial(find_outages, harness.peer))
     checks = HealthChecks(FakeDaemon(), triggers=triggers).run_checks().checks
     assert [check.level for check in checks if outage in check.value] == ["fail"]
+    metrics = AlertMetrics(harness.replica, harness.tmp_path, unix_ms, triggers.find_outages).collect()
+    assert [item.samples[0].value for item in metrics if item.name == "coterie_repositories_failing"] == [1]
     github.tokens.add("new")
     await harness.service.add(url, "", "new", None)
     assert find_alerts(harness.peer) == {}
@@ -258,3 +263,19 @@ async def test_githubs_merge_commit_counts_after_the_base_has_moved(
     [plan] = harness.list_plans()
     counts = [plan.payload["pull_request"][key] for key in ("commits", "changed_files", "additions", "deletions")]
     assert (plan.git.sha, counts) == (merge, [1, 1, 2, 0])
+
+
+async def test_a_token_that_cannot_read_pull_requests_still_runs_pushes(harness: RepositoryHarness, github) -> None:  # noqa: F811
+    github.permissions["token"] = {"metadata": "read", "contents": "read"}
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    github.state.push("acme/app", {CI: f"on: push\n{JOBS}"})
+    await harness.poll()
+    [plan] = harness.list_plans()
+    assert (plan.event, "/compare/" in plan.payload["compare"]) == ("push", True)
+
+
+async def test_an_app_alone_is_enough_for_runners(github) -> None:  # noqa: F811
+    environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
+    provider = RunnerProvider(RunnerConfig("acme/app", "coterie", 1), None, "", "", environment, create_app(github))
+    async with http_client() as http:
+        assert (await provider.require_token(http)).value.startswith("ghs_")

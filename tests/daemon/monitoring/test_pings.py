@@ -161,6 +161,18 @@ async def test_the_coterie_is_pinged_each_minute(tmp_path, autojump_clock, sent)
     assert trio.current_time() - started_at == pytest.approx(2 * MINUTE_S)
 
 
+async def test_an_outage_of_a_repository_stops_the_ping(tmp_path, autojump_clock, sent, monkeypatch):
+    outages, started_at = {"acme/app": "Bad credentials"}, trio.current_time()
+    monkeypatch.setattr("coterie.monitoring.pings.service.find_outages", lambda _: outages)
+    async with run_ping_service(ServiceHarness(tmp_path), coterie="https://a"):
+        await trio.sleep(2.5 * MINUTE_S)
+        with pytest.raises(trio.WouldBlock):
+            sent.receive_nowait()
+        outages.clear()
+        await sent.receive()
+    assert trio.current_time() - started_at == pytest.approx(3 * MINUTE_S)
+
+
 async def test_a_schedule_uses_its_own_address_or_the_wildcard(tmp_path, sent):
     harness = ServiceHarness(tmp_path, slots=2)
     harness.peer_harness.wall_ms = unix_ms()

@@ -435,6 +435,17 @@ async def test_tasks_that_miss_the_stop_timeout_are_released(autojump_clock: Moc
         assert [op.task for op in iter_stored_ops(harness) if isinstance(op, Release)] == ["t"]
 
 
+async def test_a_removed_peer_does_not_wait_for_its_tasks(autojump_clock: MockClock) -> None:
+    harness = PeerHarness()
+    async with harness.start():
+        await harness.peer.submit(make_submit_op(harness))
+        await harness.runner.wait_until_started(1)
+        harness.peer.removal, started_at = "office removed this machine", trio.current_time()
+        await harness.peer.stop(finish=True)
+        assert harness.runner.cancelled == ["t"]
+        assert trio.current_time() - started_at < PeerSettings().finish_timeout_s
+
+
 async def test_restarted_peer_releases_its_old_claims(autojump_clock: MockClock) -> None:
     harness = PeerHarness()
     async with harness.start():

@@ -33,6 +33,7 @@ CONTEXTS: dict[str, Any] = {
         ("", None),
         ("github.ref == 'REFS/HEADS/MAIN'", True),
         ("GitHub.REF", "refs/heads/main"),
+        ("gitea.ref == github.ref && forge.ref == github.ref && forgejo.ref", "refs/heads/main"),
         ("github.event.labels.*.name", ["bug", "Idea"]),
         ("contains(github.event.labels.*.name, 'idea')", True),
         ("matrix.list[1]", 20),
