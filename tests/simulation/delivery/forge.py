@@ -246,6 +246,8 @@ class ModelForge:
                 return []
             case ["users", _]:
                 return None
+            case ["users", _]:
+                return BOB
             case _:
                 raise AssertionError(f"the model forge does not serve {path}")
 

@@ -40,13 +40,14 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
     if response is None:
         return "none"
     with response.read() as document:
-        # Gitea and Forgejo reveal `prohibit_login` only to the site's administrators.
-        if str(document["user"]["id"]) != person.id or document["user"].get("prohibit_login"):
+        if str(document["user"]["id"]) != person.id:
             return "none"
         permission = _PERMISSIONS.get(document["permission"], "none")
-    if api.host.kind == "github" or permission == "write":
+    if api.host.kind == "github":
         return permission
-    return await _fetch_team_permission(api, full_name, person) or permission
+    if permission != "write":
+        permission = await _fetch_team_permission(api, full_name, person) or permission
+    return "none" if permission == "none" or await _is_blocked(api, person) else permission
 
 
 async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
@@ -57,6 +58,17 @@ async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
         is_administrator = (repository.get("permissions") or {}).get("admin", True)
     advice = "give it that access, replace the token with `--with-token`, or use `--no-comment-commands`"
     return [] if is_administrator else [f"comment commands do nothing, because {ADMINISTRATOR_HINT}; {advice}"]
+
+
+async def _is_blocked(api: GitHubApi, person: Person) -> bool:
+    """A Gitea account whose sign-in is disabled keeps its permissions. Only the site's administrators are told."""
+    try:
+        response = await _find(api, f"/users/{person.login}")
+    except ApiError as error:
+        if not is_denied(error):  # the token may lack the scope `read:user`
+            raise
+        return False
+    return response is not None and response.json_object().get("prohibit_login") is True
 
 
 async def _fetch_team_permission(api: GitHubApi, full_name: str, person: Person) -> Permission | None:
