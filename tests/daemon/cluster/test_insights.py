@@ -213,6 +213,15 @@ async def test_timings_leave_out_the_wait_for_approval(history: History) -> None
     for trend in (workflow.total, *workflow.jobs):
         assert (trend.queue_s, trend.run_s, trend.earlier_queue_s, trend.earlier_run_s) == (3, 8, 3, 2)
     assert [job.name for job in workflow.jobs] == ["t"]
+    [summary] = (await history.overview.summarize_repositories([])).repositories
+    assert [duration.seconds for duration in summary.durations] == [5, 11]
+
+
+async def test_timings_follow_a_job_under_its_newest_name(history: History) -> None:
+    for name in ("Old", "New"):
+        history.finish(history.submit(1, tasks=(replace(spec("t"), name=name),)), "success", JobSteps("t", ()))
+    [workflow] = (await history.overview.measure_timings("a/b")).workflows
+    assert [(job.name, len(job.samples)) for job in workflow.jobs] == [("New", 2)]
 
 
 def test_parallel_jobs_count_once() -> None:

@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final
 
 from coterie.cluster.overview.breakages import Breakage, find_breakage, list_branch_runs
+from coterie.cluster.overview.insights.timings import measure_duration_s
 from coterie.cluster.overview.run_index import IndexEntry, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.overview.views import DurationView, PullRequestRow, RepositorySummary, RunRow
@@ -133,7 +134,7 @@ class _Selection:
             return "", ()
         [(file, _)] = Counter(entry.file for entry in finished).most_common(1)
         durations = [
-            DurationView(entry.run.id, entry.status, max(ended_ms - entry.origin.submitted_ms, 0) / 1000)
+            DurationView(entry.run.id, entry.status, measure_duration_s(entry, runs, ended_ms))
             for entry in islice((entry for entry in finished if entry.file == file), DURATIONS_SHOWN)
             if (ended_ms := runs.get_ended_ms(entry.run)) is not None
         ]

@@ -131,7 +131,7 @@ class PullRequestRow:
 
 @dataclass(frozen=True, slots=True)
 class DurationView:
-    """The time from the submission of a run to its end."""
+    """The time from the submission of a run to its end, without waits for approval."""
 
     run: str
     status: RunStatus

@@ -43,7 +43,7 @@ function Repository({ summary, isAmbiguous }) {
       <${Trend} workflow=${summary.trend_workflow} durations=${summary.durations} />
     </div>
     ${summary.reuse_saved_s >= 1 ? html`<p class="quiet-text">Reused results saved ${formatDuration(summary.reuse_saved_s)} of job time in the last week.</p>`
-      : summary.reuse_missed_s >= 1 ? html`<p class="quiet-text"><code>coterie repository add --reuse-results</code> would have saved ${formatDuration(summary.reuse_missed_s)} of job time in the last week.</p>` : null}
+      : summary.reuse_missed_s >= 1 && !IS_REMOTE ? html`<p class="quiet-text"><code>coterie repository add --reuse-results</code> would have saved ${formatDuration(summary.reuse_missed_s)} of job time in the last week.</p>` : null}
     ${problems.map((message) => html`<p class="notice" key=${message}>${message}</p>`)}
     <div class="columns">
       ${summary.is_recorded ? html`<div>

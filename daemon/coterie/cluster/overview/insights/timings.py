@@ -10,8 +10,9 @@ import trio
 from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.insights.views import SampleView, TimingsView, TrendView, WorkflowTimingsView
 from coterie.cluster.overview.run_index import IndexEntry
+from coterie.cluster.runs.job_names import name_tasks
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.approval import is_fork_request
+from coterie_protocols.scheduling.approval import get_gate, is_fork_request
 from coterie_protocols.scheduling.task_inputs import iterate_with_placeholders
 
 SAMPLES_MAX: Final = 20
@@ -38,16 +39,26 @@ async def measure_timings(sources: Sources, repository: str) -> TimingsView:
     workflows: list[WorkflowTimingsView] = []
     for name, entries in list(selected.items())[:WORKFLOWS_MAX]:
         totals, jobs = list[SampleView](), defaultdict[str, list[SampleView]](list)
+        names: dict[str, str] = {}
         for entry in reversed(entries[:SAMPLES_MAX]):
             await trio.lowlevel.checkpoint()
             if times := list(_iter_job_times(entry, sources.runs)):
                 totals.append(build_sample(entry.run.id, times))
+            names |= name_tasks(entry.run, [entry.run.specs[item.job] for item in times])
             for item in times:
                 jobs[item.job].append(build_sample(entry.run.id, [item]))
         if totals:
-            trends = sorted((build_trend(*item) for item in jobs.items()), key=_get_total_s, reverse=True)
+            trends = sorted((build_trend(names[job], jobs[job]) for job in jobs), key=_get_total_s, reverse=True)
             workflows.append(WorkflowTimingsView(build_trend(name, totals), tuple(trends[:JOBS_SHOWN])))
     return TimingsView(repository, tuple(sorted(workflows, key=lambda view: _get_total_s(view.total), reverse=True)))
+
+
+def measure_duration_s(entry: IndexEntry, runs: RunQueries, ended_ms: int) -> float:
+    """Return how long a finished run took, without the time in which it only waited for approval."""
+    if any(map(get_gate, entry.run.deferred.values())) and (times := list(_iter_job_times(entry, runs))):
+        sample = build_sample(entry.run.id, times)
+        return sample.queue_s + sample.run_s
+    return max(ended_ms - entry.origin.submitted_ms, 0) / 1000
 
 
 def _iter_job_times(entry: IndexEntry, runs: RunQueries) -> Iterator[JobTimes]:
