@@ -154,7 +154,7 @@ def explain_lost_approvers(gate: Gate, replica: Replica, run: Run) -> NotAllowed
     if facts and facts.workflow == APPROVAL_FILE:
         return NotAllowed(message, "close and reopen the pull request to ask the current approvers")
     cancel = format_run_command("cancel", run)
-    return NotAllowed(message, f"{NEW_APPROVERS_HINT}, run `{cancel}`, and start a new run (a rerun keeps the rules)")
+    return NotAllowed(message, f"{NEW_APPROVERS_HINT}, run `{cancel}`, and start a new run (a rerun keeps local rules)")
 
 
 def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
@@ -165,6 +165,7 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
     if lost := explain_lost_approvers(gate, replica, run):
         return gate.approvers, f"{lost.message}; {lost.hint}"
     names = " or ".join(name_approvers(gate, replica))
+    names += " (other than whoever started the run)" if gate.prevents_self_review else ""
     environments = ", ".join(gate.environments)
     command = "" if all(map(name_forge_approver, gate.approvers)) else f": {format_run_command('approve', run)}"
     return gate.approvers, f"waiting for approval by {names} for {environments}{command}"

@@ -26,6 +26,7 @@ def cli(
     triggers = FakeTriggers()
     for name in (ADDED, OTHER_ADDED):
         triggers.directories[name] = replace(APP, directory="", repository=name, bound_names=(name,), mode="added")
+    triggers.directories[ADDED] = replace(triggers.directories[ADDED], pollers=("desk", "server"))
     names = ("nightly", f"{ADDED}:ci.yml", f"{OTHER_ADDED}:ci.yml")
     triggers.registrations = {name: replace(NIGHTLY, name=name, registered_by=PEER) for name in names}
     with open_cli(serve_fake_daemon(fake_daemon, tmp_path, triggers), capsys, monkeypatch) as call:
@@ -40,6 +41,12 @@ def test_a_clones_directory_is_not_mistaken_for_the_added_repository(cli: Cli, t
     work.git("remote", "add", "origin", f"https://{ADDED}.git")
     stderr = cli(*arguments).err
     assert f"not to pushes to {ADDED}\n  for those, repeat this command with --repository {ADDED}\n" in stderr
+
+
+def test_local_rules_name_the_repositories_that_another_machine_can_poll(cli: Cli) -> None:
+    command = ("environment", "set", "prod", "--branch", "main")
+    assert f"whenever another machine polls them: {ADDED}\n" in cli(*command).err
+    assert "another machine polls" not in cli(*command, "--repository", "github.com/acme/other").err
 
 
 def test_protection_is_not_advised_where_it_is_the_default(cli: Cli) -> None:

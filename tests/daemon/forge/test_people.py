@@ -98,7 +98,8 @@ async def test_a_deployment_needs_a_listed_person_who_did_not_start_it(world: Wo
     people, node = world.harness.people, world.harness.node
     ada, bob, cleo, reader, stranger = map(world.get_person, ("ada", "bob", "cleo", "reader", "stranger"))
     run = await world.push_deployment("@acme/ops")
-    assert node.service.run(run).jobs[0].reason == "waiting for approval by @acme/ops for prod"
+    reason = "waiting for approval by @acme/ops (other than whoever started the run) for prod"
+    assert node.service.run(run).jobs[0].reason == reason
     assert (await OverviewService(node.service).get_row(run)).requested_by == "ada"
     assert "requested by" not in node.service.run(run).authority
     for person, message in ((ada, "that they started"), (cleo, "not an approver"), (stranger, "run not found")):

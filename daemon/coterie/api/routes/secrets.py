@@ -2,7 +2,7 @@
 
 Each is either stored on this machine or shared with the coterie. A request that does not say which kind it means
 changes the shared value if there is one or if its repository was added, and this machine's value otherwise.
-The rules of an environment are also shared if its secrets are.
+The rules of an environment are also shared if its secrets are, or if they name people for all repositories.
 """
 
 from typing import Literal
@@ -17,6 +17,7 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
 from coterie.forge.people.actions import PersonActions
+from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.shared_values import SharedKind
@@ -82,7 +83,11 @@ def build_environment_router(
             name, body.repository, body.branches, body.tags, approvers, body.protected, body.prevent_self_review
         )
         is_shared = _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True)
-        if is_shared or (body.shared is None and sharing and sharing.should_share_rules(body.repository, name)):
+        if body.shared is None and sharing is not None and not is_shared:
+            # People approve the runs of whichever member polls, and local rules would not apply to those.
+            names_people = not body.repository and any(map(name_forge_approver, approvers))
+            is_shared = names_people or sharing.should_share_rules(body.repository, name)
+        if is_shared:
             return build_json_response(await _require(sharing).set_environment(environment))
         if sharing is not None:
             sharing.require_local_rules_allowed(body.repository, name, environment)

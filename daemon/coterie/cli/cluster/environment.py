@@ -14,6 +14,7 @@ from coterie.cli.cluster.secret_scopes import (
     list_environment_rules,
     warn_about_clone,
     warn_about_closed_environments,
+    warn_about_other_pollers,
     warn_about_overriding_rules,
     warn_about_registrations,
     warn_about_remaining_secrets,
@@ -146,6 +147,7 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
         f"coterie environment share {shlex.quote(document['name'])}{format_scope_options('', document['repository'])}"
     )
     print_message(f"  local: the rules apply only to runs that this machine starts; to share them: {command}")
+    warn_about_other_pollers(client, document["repository"])
     warn_about_registrations(client, document["repository"])
     warn_about_clone(client, document["repository"])
 

@@ -61,6 +61,19 @@ def warn_about_clone(client: Client, repository: str) -> None:
         print_message(f"  for those, repeat this command with{format_scope_options('', name)}")
 
 
+def warn_about_other_pollers(client: Client, repository: str) -> None:
+    """Name the repositories whose pushes can escape the local rules for `repository`."""
+    names = [
+        entry["repository"]
+        for entry in _list_repositories(client)
+        if len(entry.get("pollers", ())) > 1 and repository in ("", *entry.get("bound_names", ()))
+    ]
+    if names:
+        print_message(
+            f"  warning: these repositories ignore the rules whenever another machine polls them: {', '.join(names)}"
+        )
+
+
 def format_scope(value: ValueDocument) -> str:
     environment = f" for environment {value['environment']}" if value["environment"] else ""
     return environment + (f" of {value['repository']}" if value.get("repository") else "")

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
 from coterie.cluster.runs.large_inputs import attach_large_inputs
+from coterie.cluster.runs.rerun_approvals import renew_approvers
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
@@ -110,6 +111,10 @@ class RerunPlanner:
         if request.pause_s:
             submission = restrict_to_requester(submission, op, request, self.submitter)
             op = replan_for_debugging(op, submission)
+        else:
+            shared = self.submitter.select_shared_rules(submission)
+            repeated_tasks = self.replica.runs.select_tasks_to_rerun(run, rerun)
+            op, submission = renew_approvers(op, submission, shared, run, repeated_tasks)
         if not request.pause_s or self._is_own_submission(run):
             secrets = self._reseal_secrets(original, author, request)
             submission = replace(submission, secrets=secrets, shared_secrets=_list_shared_secrets(original, request))

@@ -34,6 +34,7 @@ from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.environment_rules import Rules
 from coterie_protocols.workflow.environments import (
     build_gates,
     mark_protected_tasks,
@@ -183,11 +184,15 @@ class Submitter:
         """Return the `vars` with which a poller plans a request. May raise UserError."""
         return resolve_for_environment(self.collect_values(self.attach_provenance(request, provenance)).variables, "")
 
+    def select_shared_rules(self, submission: Submission) -> Rules:
+        """Return the current shared rules of the environments that a plan refers to."""
+        used = find_secret_usage(submission.files.values())
+        return self._shared.select(used, submission.git, submission.git.provenance).rules
+
     def protect_rerun(self, op: Submit, submission: Submission) -> Submit:
         """Mark the tasks of a rerun whose environments have become protected since the original run."""
-        used, names = find_secret_usage(submission.files.values()), (get_repository_name(submission.git),)
-        shared = self._shared.select(used, submission.git, submission.git.provenance).rules
-        own = self._values.environments.get_rules(names)
+        shared = self.select_shared_rules(submission)
+        own = self._values.environments.get_rules((get_repository_name(submission.git),))
         rules = {**own, **shared, **{name: rule for name, rule in own.items() if rule.protected}}
         return mark_protected_tasks(op, submission, rules)
 
