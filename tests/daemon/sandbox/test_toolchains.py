@@ -170,12 +170,21 @@ TOKEN_FILES = {
     ".rbenv/vars": "ANY=s3cr3t",
     "project/.venv/bin/postactivate": "export OPENAI_API_KEY=s3cr3t",
     "project/.venv/.env": "ANY=s3cr3t",
+    ".local/share/uv/tools/lint/uv-receipt.toml": 'git = "https://me:s3cr3t@git.example.org/lint"',
+    ".asdf/plugins/tool/.git/config": "url = https://me:s3cr3t@git.example.org/asdf-tool",
+    ".pyenv/versions/miniconda3/envs/app/.condarc": "channels: [https://conda.example.org/t/s3cr3t/main]",
+    ".sdkman/candidates/gradle/8.10/init.d/mirror.gradle": "credentials { password 's3cr3t' }",
+    ".ghcup/config.yaml": "url-source: https://me:s3cr3t@ghcup.example.org/ghcup.yaml",
+    ".rvm/user/db": "ruby_url=https://me:s3cr3t@ruby.example.org",
 }
 PLAIN_FILES = {
     "miniconda3/etc/conda/activate.d/lib.sh": "export TOKENIZERS_PARALLELISM=0 # see https://example.org/key",
     "miniconda3/envs/app/.condarc": "channels: [conda-forge]",
     ".sdkman/candidates/maven/3.8.0/conf/settings.xml": "<!-- <password>example</password> --><settings/>",
     "project/.venv/pyvenv.cfg": "home = /usr/bin",
+    ".local/share/uv/python/.gitignore": "*",
+    ".local/share/uv/tools/ruff/uv-receipt.toml": 'requirements = [{ name = "ruff" }]',
+    ".asdf/plugins/nodejs/.git/config": "url = https://git.example.org/asdf-nodejs",
 }
 
 

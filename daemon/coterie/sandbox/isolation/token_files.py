@@ -11,15 +11,15 @@ from typing import Final
 
 from coterie.sandbox.isolation.conda_logins import list_conda_files_with_logins
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
+from coterie.sandbox.isolation.toolchains import find_toolchain_dirs, find_toolchains, get_user_homes
 
 SETTINGS_BYTES_MAX: Final = 1024 * 1024
 """A larger file is hidden without being read."""
 _INSTALLATIONS: Final = (
-    *("*", "envs/*", "versions/*", "versions/node/*", "node-versions/*/installation", "installs/*/*"),
+    *("*", "plugins/*", "versions/*", "versions/node/*", "node-versions/*/installation", "installs/*/*"),
     *("tools/image/node/*", "nodejs/*", "rubies/*", "candidates/*/*"),
 )
-"""Where version managers keep their installations, relative to their root."""
+"""Where version managers keep their installations and plugins, relative to their root."""
 _ANYTHING: Final = re.compile(r"")
 _URL_OR_LOGIN: Final = re.compile(
     r"//(?!(?:conda\.anaconda\.org|prefix\.dev)/conda-forge/?\s)|auth(?!or)|token|passw|secret|key|credential",
@@ -37,8 +37,8 @@ _FILES: Final = {
     **dict.fromkeys((".condarc", "condarc", ".mambarc", "condarc.d", "conda-meta/state"), _URL_OR_LOGIN),
     **dict.fromkeys((".npmrc", "etc/npmrc", "lib/node_modules/npm/npmrc", "etc/yarnrc"), _URL_OR_LOGIN),
     **dict.fromkeys(("bunfig.toml", ".bunfig.toml", "pip.conf", "etc/pip.conf", "uv.toml"), _URL_OR_LOGIN),
-    **dict.fromkeys(("etc/gemrc", ".gemrc", "gradle.properties"), _URL_OR_LOGIN),
-    **dict.fromkeys((".git/config", "go.env"), _LOGIN_IN_URL),
+    **dict.fromkeys(("etc/gemrc", ".gemrc", "gradle.properties", "init.d"), _URL_OR_LOGIN),
+    **dict.fromkeys((".git/config", "go.env", "config.yaml", "user/db"), _LOGIN_IN_URL),
     **dict.fromkeys(("pipx_metadata.json", "uv-receipt.toml", "hooks.json"), _LOGIN_IN_URL),
     **dict.fromkeys(("etc/conda/activate.d", "etc/conda/deactivate.d", "etc/conda/env_vars.d"), _SECRET_VARIABLE),
     **dict.fromkeys(("bin/activate", "bin/activate.fish", "bin/preactivate", "bin/postactivate"), _SECRET_VARIABLE),
@@ -56,12 +56,15 @@ def find_token_files(settings: IsolationSettings, search_path: str, is_strict: b
     """
     prefixes = {os.path.dirname(entry.rstrip("/")) for entry in search_path.split(":") if entry.startswith("/")}
     installations = prefixes if is_strict else prefixes - _SYSTEM_PREFIXES
-    patterns = [f"{escape(prefix)}/envs/*" for prefix in installations]
+    homes = get_user_homes()
+    _, extra_dirs = find_toolchain_dirs(homes)
+    patterns = [f"{escape(directory)}/*" for directory in extra_dirs]
     patterns += (f"{escape(str(cache))}/*/*/*" for cache in settings.tool_caches)
-    for _, root in find_toolchains(get_user_homes()):
+    for _, root in find_toolchains(homes):
         installations.add(root)
         patterns += (f"{escape(root)}/{pattern}" for pattern in _INSTALLATIONS)
     installations.update(path for pattern in patterns for path in glob(pattern))
+    installations |= {path for parent in installations for path in glob(f"{escape(parent)}/envs/*")}
     files = {os.path.realpath(file) for path in installations for file in _list_token_files(path)}
     listed = set[str]() if is_strict else set(map(os.path.realpath, settings.shown))
     listed_records = tuple(f"{path}/" for path in listed if os.path.basename(path) in ("conda-meta", "pkgs"))
