@@ -8,6 +8,7 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.cluster.repository_records import save_repository
+from coterie.cluster.secrets.clone_rules import find_exposed_origin
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
@@ -47,3 +48,24 @@ async def test_rules_for_a_clone_and_a_shared_secret_exclude_each_other_in_any_o
         local.set("prod", str(directory), EnvironmentRules(("main",)))
         with expect():
             await shared.remove("environment", APP.name, "prod")
+
+
+@pytest.mark.parametrize(
+    ("remote", "url"),
+    [
+        ("origin", "https://git.example.org/acme/NAME.git"),
+        ("origin", "ssh://git@git.example.org:2222/acme/NAME.git"),
+        ("origin", "git@ssh-alias:acme/NAME.git"),
+        ("upstream", "https://git.example.org/acme/NAME.git"),
+    ],
+)
+@pytest.mark.parametrize("name", ["app", "web"])
+def test_a_clone_is_recognized_by_any_remote_and_through_other_clones(
+    tmp_path: Path, remote: str, url: str, name: str
+) -> None:
+    work = WorkTree.create(tmp_path / "clone")
+    work.git("remote", "add", remote, url.replace("NAME", name))
+    second = WorkTree.create(tmp_path / "second")
+    second.git("remote", "add", "origin", str(work.directory))
+    for clone in (work, second):
+        assert find_exposed_origin(str(clone.directory), [APP], lambda *_: True) == (APP if name == "app" else None)

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from coterie.source.git.repository_names import find_repository_names
+from coterie.source.git.repository_names import find_repository_names, list_remote_names
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository
 
@@ -15,16 +15,22 @@ def find_exposed_origin(
 ) -> Repository | None:
     """Return a polled repository that `directory` may be a clone of, and whose secrets are exposed.
 
-    `is_exposed` also gets whether the repository is certainly the origin. A service cannot read its users' clones, so
-    any repository may be the origin of such a directory.
+    `is_exposed` also gets whether the directory's remotes name the repository. A service cannot read its users'
+    clones, so any repository may be the origin of such a directory.
     """
     exposed = [item for item in repositories if item.mode in ("added", "discovered") and is_exposed(item, True)]
     if not exposed:
         return None
-    origins = find_repository_names(Path(directory))[:-1] if os.path.isdir(directory) else ()
+    names = find_repository_names(Path(directory))[:-1] if os.path.isdir(directory) else ()
+    origins = {_strip_host(name) for name in (*names, *list_remote_names(directory))}
     if origins or _is_own(directory):
-        return next((item for item in exposed if item.bound_name in origins), None)
+        return next((item for item in exposed if _strip_host(item.bound_name) in origins), None)
     return next((item for item in exposed if is_exposed(item, False)), None)
+
+
+def _strip_host(name: str) -> str:
+    """Return a hosted repository's owner and name, because its SSH address can have another host, port or prefix."""
+    return name if name.startswith("/") else "/".join(name.split("/")[1:][-2:])
 
 
 def _is_own(directory: str) -> bool:

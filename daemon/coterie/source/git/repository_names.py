@@ -152,12 +152,26 @@ def _read_origin(directory: str) -> str:
 
 def _name_remote(directory: str, recorded: Mapping[str, Sequence[str]]) -> str:
     """Return the name of a work tree's only remote if that is a recorded directory, or an empty string."""
-    if not recorded or not os.path.exists(os.path.join(directory, ".git")):
-        return ""
-    query = (*EXPLICIT_BARE_ONLY, "config", "--local", "--get-regexp", r"^remote\..*\.url$")
-    remotes = query_git(Path(directory), *query).splitlines()
-    paths = list_repository_names(directory, remotes[0].partition(" ")[2]) if len(remotes) == 1 else ()
+    remotes = _read_remotes(directory) if recorded else []
+    paths = list_repository_names(directory, remotes[0]) if len(remotes) == 1 else ()
     return "" if find_hosted_name(paths) else _match_recorded_name(paths, recorded)
+
+
+def _read_remotes(directory: str) -> list[str]:
+    if not os.path.exists(os.path.join(directory, ".git")):
+        return []
+    query = (*EXPLICIT_BARE_ONLY, "config", "--local", "--get-regexp", r"^remote\..*\.url$")
+    return [line.partition(" ")[2] for line in query_git(Path(directory), *query).splitlines()]
+
+
+def list_remote_names(directory: str) -> set[str]:
+    """Return the names of all remotes of a work tree, and of the directories that it is a worktree or a clone of."""
+    return {
+        name
+        for source in _list_sources(directory)
+        for remote in _read_remotes(source)
+        for name in list_repository_names(source, remote)[:-1]
+    }
 
 
 def _match_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[str]]) -> str:
