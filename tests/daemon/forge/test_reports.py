@@ -203,6 +203,17 @@ def test_user_text_cannot_inject_markup_or_mentions():
     assert "| `a \\| b '@anna'` | success | `@bob #1` |" in outside
 
 
+def test_a_failure_comes_before_the_cancellations_that_it_caused():
+    statuses, times = {"a": "cancelled", "b": "failure"}, ("2026-05-04T10:00:00.000Z",) * 2
+    run = replace(RUN, jobs=tuple(replace(JOB, id=job, status=status) for job, status in statuses.items()))
+    steps = [
+        JobStepsView(job, (StepView(1, "", status, status, *times, "", (Annotation("error", f"<{job}>"),), None),), "")
+        for job, status in statuses.items()
+    ]
+    markdown = format_summary(run, steps, COMMIT, GITHUB)
+    assert markdown.index("<b>") < markdown.index("<a>")
+
+
 def test_errors_come_before_warnings():
     markdown = make_summary(Annotation("warning", "later"), Annotation("error", "first"))
     assert markdown.index("first") < markdown.index("later")

@@ -31,7 +31,8 @@ def format_summary(run: RunView, steps: Sequence[JobStepsView], commit: Commit, 
     failed = [(job.id, test) for job in steps if job.tests for test in job.tests.failures][:TESTS_SHOWN_MAX]
     if tests := "\n".join(f"{job}: {explain_failed_tests(1, test)}" for job, test in failed):
         lines[:0] = [*_format_code_block(tests), ""]
-    annotations = collect_annotations(steps)
+    cancelled = {job.id for job in run.jobs if job.status == "cancelled"}
+    annotations = collect_annotations(sorted(steps, key=lambda job: job.id in cancelled))
     for annotation in annotations[:ANNOTATIONS_SHOWN_MAX]:
         location = _format_location(annotation, commit, host) if annotation.file else ""
         title = f" {_format_code(annotation.title)}" if annotation.title.strip() else ""
