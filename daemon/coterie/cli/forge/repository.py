@@ -96,7 +96,10 @@ def add(
     print_raw(document["repository"])
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
     if not document.get("runs_all_workflows", True):
-        print_message("only those that were chosen with -w or migrated run; to run all, add -w '*'")
+        print_message(
+            "only those that were chosen with -w or migrated run; to take over others from the forge's Actions, use "
+            "`coterie repository migrate`; if the forge runs none, add -w '*' to run all"
+        )
     if document.get("reuses_results"):
         print_message("a job is skipped if an identical one has succeeded; `coterie explain RUN` gives the reasons")
     if document.get("host_type") == "git":
