@@ -51,9 +51,9 @@ async def push_and_move(world):
     await apply_step(world, Handover.move)
 
 
-async def undo_while_a_poller_is_cut_off(world):
+async def undo_while_a_poller_is_cut_off(world, after_s=5.0):
     await apply_step(world, Handover.move)
-    await world.swarm.until(CUT_OFF.from_s + 5)
+    await world.swarm.until(CUT_OFF.from_s + after_s)
     with suppress(TryLater):
         await apply_step(world, Handover.undo)
     world.forge.push()
@@ -61,7 +61,7 @@ async def undo_while_a_poller_is_cut_off(world):
 
 async def undo_while_a_blind_poller_is_cut_off(world):
     world.forge.outages = [Outage(404, 0, 1000, "a", path="/actions/workflows")]
-    await undo_while_a_poller_is_cut_off(world)
+    await undo_while_a_poller_is_cut_off(world, after_s=0.1)  # it still counts as online
 
 
 async def enable_without_telling_the_pollers(world):

@@ -100,4 +100,4 @@ def test_plan_shadow_move_and_undo(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         gitea.request("PATCH", api, {"has_pull_requests": False, "has_releases": False})
         moved = migrate("--move", "--yes", "-w", "release.yml")
         assert [item["file"] for item in moved["workflows"] if item["mode"] == "moved"] == ["release.yml"]
-        assert moved["notes"] == []
+        assert [note.partition(",")[0] for note in moved["notes"]] == ["the forge has unfinished runs of release.yml"]

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from coterie.forge.migration import handover
 from coterie.forge.migration.catch_up import CatchUp
 from coterie.forge.migration.pushing_steps import appears_to_push
 from coterie.forge.repositories.forge_actions import _read_run
@@ -221,3 +222,39 @@ async def test_the_first_shadow_runs_have_the_pusher_as_their_actor(world: World
     world.repo.pushers[world.repo.commit] = "grace"
     await world.migrate("shadow")
     assert {plan.git.actor for plan in world.harness.list_plans() if plan.event == "push"} == {"grace"}
+
+
+async def test_a_handover_names_the_runs_that_outlive_it(world: World) -> None:
+    async def find_notes(step: str, *, is_dry_run: bool) -> list[str]:
+        view = await world.migrate(step, "deploy.yml", is_dry_run=is_dry_run)
+        return [note for note in view.notes if "unfinished" in note]
+
+    world.push()
+    assert await find_notes("move", is_dry_run=True) == []
+    world.push()
+    for run in world.repo.runs[-2:]:
+        run |= {"status": "waiting", "conclusion": None}
+    [note] = await find_notes("move", is_dry_run=True)
+    assert "the forge has unfinished runs of deploy.yml," in note
+    assert await find_notes("move", is_dry_run=False) == [note]
+    world.push()
+    await world.harness.poll()
+    [run] = world.harness.replica.runs.unfinished
+    [note] = await find_notes("undo", is_dry_run=True)
+    assert f"coterie cancel {run.id[:12]}" in note
+    assert await find_notes("undo", is_dry_run=False) == [note]
+
+
+async def test_an_offline_member_prevents_an_undo_before_anything_stops(world: World, monkeypatch) -> None:
+    await world.migrate("move", "deploy.yml")
+    await world.migrate("shadow", "ci.yml")
+    monkeypatch.setattr(handover, "ACKNOWLEDGE_S_MAX", 0)
+    monkeypatch.setattr(handover, "read_pollers", lambda *_: {"laptop": "ready"})
+    with pytest.raises(TryLater, match=r"has not begun.*offline"):
+        await world.migrate("undo", "deploy.yml")
+    assert get_modes(await world.migrate("undo", "ci.yml")) == {"deploy.yml": "moved"}
+
+
+async def test_a_shadow_run_that_has_to_fail_is_explained(world: World) -> None:
+    push_workflows(world, stamp="on: release\njobs: {a: {runs-on: nowhere, steps: [{run: git push}]}}")
+    assert "shadow runs of stamp.yml" in " ".join((await world.migrate("shadow", "stamp.yml")).notes)

@@ -4,7 +4,7 @@ Each event is run by at most one of the two. One side stops, and the other start
 may have run is recorded, or when every poller has stopped. An event in between is run by neither, and is reported.
 """
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Final
@@ -33,6 +33,7 @@ from coterie.forge.responses import ApiError, is_denied, is_temporary
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
 
 ACKNOWLEDGE_S_MAX: Final = 30.0
@@ -226,15 +227,17 @@ class Handover:
     async def undo(self) -> list[str]:
         """Return the workflows to the forge, and return notes for the user."""
         state, before, notes = self.state, await self._fetch_refs(), self._describe_earlier_attempt()
-        await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
-        await self.sync.sync(state.workflows.subscription, is_leader=False)
         previous = {file: self._get_previous(file) for file in self.files}
         # A workflow that ran on both sides before the move does not do so again.
         only_here = [("run", "disabled"), *([("run", "active")] if state.forge_states.is_turned_off else [])]
         modes = {file: "run" if item in only_here else "off" for file, item in previous.items()}
+        self._require_pollers_online(modes)
+        await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
+        await self.sync.sync(state.workflows.subscription, is_leader=False)
         await write_modes(self._peer, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
-        await self._wait_for_pollers()
+        if set(self.files) & set(state.list_touched()):  # the end of shadow runs starts nothing on the forge
+            await self._wait_for_pollers()
         await self._reset_schedules()  # a scheduled time may have passed
         if self._revokes_write():
             await self._set_default_permissions("")
@@ -266,15 +269,30 @@ class Handover:
         mode, _, forge_state = self.state.read_undo_notes().get(file, "").partition(" ")
         return mode, forge_state
 
+    def _list_unaware_pollers(self, changes: Mapping[str, str]) -> list[PeerId]:
+        """Return the members with access that have not acknowledged the modes, after applying `changes` to those."""
+        peer, repository = self._peer, self.state.repository
+        digest = compute_digest({**read_modes(peer, repository.id), **changes})
+        digests = read_notes(peer, build_topic(repository.id, ACKNOWLEDGED))
+        return [member for member in read_pollers(peer, repository) if digests.get(member, "") != digest]
+
+    def _require_pollers_online(self, changes: Mapping[str, str]) -> None:
+        """Keep the workflows running here if it is already known that the undo could not finish."""
+        members = self._peer.replica.members
+        offline = [member for member in self._list_unaware_pollers(changes) if not members.is_online(member)]
+        if offline and "moved" in map(self.state.get_mode, self.files):
+            raise TryLater(
+                "the undo has not begun, because a member with access to the repository is offline: "
+                + ", ".join(sorted(map(members.get_name, offline))),
+                f"start or remove that machine, and {_AGAIN}",
+            )
+
     async def _wait_for_pollers(self) -> None:
         peer, repository = self._peer, self.state.repository
         await acknowledge_modes(peer, repository.id)
 
         def list_waiting() -> list[str]:
-            digest = compute_digest(read_modes(peer, repository.id))
-            digests = read_notes(peer, build_topic(repository.id, ACKNOWLEDGED))
-            members = (member for member in read_pollers(peer, repository) if digests.get(member, "") != digest)
-            return sorted(map(peer.replica.members.get_name, members))
+            return sorted(map(peer.replica.members.get_name, self._list_unaware_pollers({})))
 
         with peer.changes.watch() as changes, trio.move_on_after(ACKNOWLEDGE_S_MAX):
             while list_waiting():

@@ -22,9 +22,11 @@ from coterie.forge.migration.plan import (
     choose_workflows,
     complete_obstacles,
     list_move_warnings,
+    list_shadow_warnings,
     list_staying,
 )
 from coterie.forge.migration.state import MigrationState, fetch_state, require_api
+from coterie.forge.migration.unfinished_runs import describe_runs_here, describe_runs_on_forge
 from coterie.forge.people.permissions import find_command_obstacles
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import OTHERS, get_file_name, write_modes
@@ -83,6 +85,12 @@ class MigrationService:
                 state = replace(current, assessments=state.assessments)
             else:  # the token may be new
                 await self.auditor.audit(repository, is_leader=False)
+            if step == "move":
+                notes += await describe_runs_on_forge(state, chosen)
+            elif step == "undo":
+                notes += describe_runs_here(sync.replica, state, chosen)
+            else:
+                notes += list_shadow_warnings(state)
             notes += list_handover_problems(added.peer, repository)
             notes += (*list_outages(state), *list_expiries(sync.replica, repository).values())
             return MigrationView(

@@ -1,6 +1,6 @@
 """The forge's own Actions for one repository: the states of its workflows, and their runs."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from math import inf
@@ -13,6 +13,7 @@ from coterie.forge.responses import ApiError, ApiResponse, is_denied
 from coterie.source.git.changes import NULL_SHA
 
 ForgeState = Literal["active", "disabled", "unknown"]
+NEWEST_RUNS_MAX: Final = 50
 _GITEA_PULL_REQUEST_EVENTS: Final = frozenset(
     f"pull_request_{name}" for name in ("sync", "assign", "label", "milestone", "review_request")
 )
@@ -102,14 +103,25 @@ class ForgeActions:
 
     async def fetch_last_number(self, file: str) -> int | None:
         """Return a workflow's highest `run_number`, or None if it is not shown. Gitea counts all workflows together."""
-        if self.api.host.kind == "github":
-            response = await self._fetch_optional(f"workflows/{quote(file)}/runs", {"per_page": 1})
-        else:
-            response = await self._fetch_optional("runs", {"limit": 1, "page": 1})
-        if response is None:
+        if (response := await self._fetch_newest_runs(file, 1)) is None:
             return None
         with response.read() as page:
             return max((int(run["run_number"]) for run in page["workflow_runs"] or ()), default=0)
+
+    async def list_newest_runs(self, files: Sequence[str]) -> list[ForgeRun]:
+        """Return the newest runs of some workflows, as far as the forge shows them."""
+        runs: list[ForgeRun] = []
+        for file in files if self.api.host.kind == "github" else files[:1]:
+            if (response := await self._fetch_newest_runs(file, NEWEST_RUNS_MAX)) is not None:
+                with response.read() as page:
+                    runs += map(_read_run, page["workflow_runs"] or ())
+        return [run for run in runs if run.file in files]
+
+    async def _fetch_newest_runs(self, file: str, count: int) -> ApiResponse | None:
+        """Fetch a page of a workflow's runs. Gitea lists those of all workflows instead."""
+        if self.api.host.kind == "github":
+            return await self._fetch_optional(f"workflows/{quote(file)}/runs", {"per_page": count})
+        return await self._fetch_optional("runs", {"limit": count, "page": 1})
 
     async def _fetch_optional(self, path: str, params: Mapping[str, int] | None = None) -> ApiResponse | None:
         try:
