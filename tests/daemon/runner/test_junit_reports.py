@@ -137,6 +137,20 @@ async def test_only_the_reports_that_the_job_wrote_count(tmp_path: Path):
     assert sorted(test.name for test in tests.failures) == ["last", "own", "temporary"]
 
 
+async def test_a_test_without_a_name_gets_one():
+    results = await read(make_report(" "), "<testsuite><testcase classname='cart'><error/></testcase></testsuite>")
+    assert [(test.suite, test.name) for test in results.failures] == [("", "(unnamed test)"), ("", "cart")]
+
+
+async def test_reports_in_utf_16_are_read(tmp_path: Path):
+    harness, encodings = RunnerHarness(tmp_path), ["UTF-16", "UTF-16BE", "UTF-16LE"]
+    files = {name: '<?xml version="1.0" encoding="UTF-16"?>' + make_report(f"\u0101 {name}") for name in encodings}
+    steps = "- run: for name in UTF-*; do iconv -f UTF-8 -t $name $name > $name.xml; done"
+    tests = get_records(harness, await harness.run_with_files(files, steps)).tests
+    assert tests is not None
+    assert ([test.name for test in tests.failures], tests.problem) == ([f"\u0101 {name}" for name in encodings], "")
+
+
 @pytest.mark.parametrize(
     ("url", "shown"),
     [("https://${{ steps.a.outputs.host }}/", "https://app.test/"), ("javascript:1", ""), ("https://hidden.test", "")],

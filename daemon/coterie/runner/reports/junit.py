@@ -1,5 +1,6 @@
 """Reads JUnit XML reports, which are untrusted input. Every text is masked before it is shortened."""
 
+import codecs
 import re
 from collections.abc import Iterable
 from typing import BinaryIO, Final
@@ -26,6 +27,9 @@ ELEMENTS_MAX: Final = 1_000_000
 NESTING_MAX: Final = 64
 TAG_BYTES_MAX: Final = 4 * 1024 * 1024
 """The parser holds a whole tag in memory, and rereads it with each chunk."""
+UNNAMED_TEST: Final = "(unnamed test)"
+_UTF_16: Final = {b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16", b"<\0": "utf-16-le", b"\0<": "utf-16-be"}
+"""The encodings by a file's first two bytes. These are converted, because control characters are removed as bytes."""
 _CHUNK_BYTES: Final = 256 * 1024
 _NAMES_PER_CHECK: Final = 1000
 _GENERIC_MESSAGES: Final = ("", "Failed", "collection failure")
@@ -55,15 +59,19 @@ class ReportReader:
 
     def read(self, name: str, file: BinaryIO) -> None:
         """Add a report's tests, up to the first error or limit. Call this in a trio worker thread."""
-        parser = self._parser = expat.ParserCreate()
-        parser.buffer_text = True
-        parser.StartDoctypeDeclHandler = _reject_doctype
-        parser.StartElementHandler, parser.EndElementHandler = self._start, self._end
         self._key, self._depth, fed, parsed = "", 0, 0, 0
         try:
+            encoding = _UTF_16.get(file.read(2))
+            file.seek(0)
+            decoder = codecs.getincrementaldecoder(encoding)("replace") if encoding else None
+            parser = self._parser = expat.ParserCreate("utf-8" if decoder else None)
+            parser.buffer_text = True
+            parser.StartDoctypeDeclHandler = _reject_doctype
+            parser.StartElementHandler, parser.EndElementHandler = self._start, self._end
             while self._bytes < BYTES_MAX and (chunk := file.read(_CHUNK_BYTES)):
                 trio.from_thread.check_cancelled()
                 self._bytes += len(chunk)
+                chunk = decoder.decode(chunk).encode() if decoder else chunk
                 chunk = chunk.translate(None, _FORBIDDEN_BYTES).replace(b"\x1b", b"#x1B")
                 parser.Parse(chunk, False)
                 fed, parsed = fed + len(chunk), max(parsed, parser.CurrentByteIndex)
@@ -96,6 +104,8 @@ class ReportReader:
             if len(self._passed) + len(self._failed) >= TESTS_MAX:
                 raise _Rejected(f"there are more than {TESTS_MAX:,} tests")
             suite, name = attributes.get("classname", ""), attributes.get("name", "")
+            if not name.strip():
+                suite = name = suite.strip() or UNNAMED_TEST
             self._key, self._outcome = f"{'' if suite == name else suite}\0{name}", ""
         elif self._key and tag in ("failure", "error", "skipped") and self._outcome != "failed":
             self._outcome = "skipped" if tag == "skipped" else "failed"

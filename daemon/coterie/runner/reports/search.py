@@ -75,7 +75,7 @@ class ReportSearch:
             if (file := open_guarded(Path(path), root)) is None:
                 continue
             with file, suppress(OSError):  # an unreadable file must not fail the job
-                if b"<testsuite" not in file.read(HEAD_BYTES):
+                if b"<testsuite" not in file.read(HEAD_BYTES).replace(b"\0", b""):  # also in UTF-16
                     continue
                 if git_dir != indexed_dir:
                     indexed_dir = git_dir
