@@ -14,6 +14,7 @@ from coterie.cli.render.formatting import (
     format_finality,
     format_run_time,
     get_run_conclusion,
+    list_shown_jobs,
     map_peer_names,
     seconds_between,
     shorten_run_id,
@@ -128,7 +129,7 @@ def suggest_next_call(run: RunDocument) -> str:
 
 def _format_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """Describe the jobs, unsuccessful ones first."""
-    jobs = sorted(run["jobs"], key=lambda job: _STATUS_ORDER.index(job["status"]))
+    jobs = sorted(list_shown_jobs(run), key=lambda job: _STATUS_ORDER.index(job["status"]))
     for job in jobs[:JOBS_SHOWN]:
         elapsed = f" after {format_run_time(job)}" if job["ended_at"] and job["started_at"] else ""
         where = f" on {quote_name(names.get(job['peer'], job['peer']))}" if job["peer"] else ""

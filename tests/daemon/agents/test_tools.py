@@ -234,3 +234,8 @@ async def test_shows_a_local_run_without_a_daemon():
     assert "coterie workflow run --resume" in response.splitlines()[-1]
     assert "| hello" in (await call_tool("get_logs", run="last")).splitlines()
     assert "coterie workflow run --resume last" in await call_failing_tool("rerun", run="last")
+
+
+async def test_called_jobs_replace_their_caller(daemon: FakeDaemon) -> None:
+    daemon.run_views = {RUN: make_run_view(jobs=(make_job_view("call / a"), make_job_view("call")))}
+    assert (await call_tool("get_run", run=RUN)).count("- job ") == 1

@@ -41,6 +41,15 @@ def fake_daemon() -> FakeDaemon:
     return fake_daemon
 
 
+def test_called_jobs_replace_their_caller_except_in_json(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    failed = [make_job_view(name, "failure") for name in ("call / inner / a", "call / inner", "call", "last")]
+    jobs = (*failed, make_job_view("last / b"), make_job_view("good / c"), make_job_view("good"))
+    fake_daemon.run_views, fake_daemon.job_steps = {RUN: make_run_view(status="failure", jobs=jobs)}, ()
+    rows = [line.strip().partition("  ")[0] for line in cli("status", RUN).lines if "✗ f" in line or "✓ s" in line]
+    assert rows[1:] == ["call / inner / a", "last", "last / b", "good / c"]
+    assert len(cli("status", RUN, "--json").json()["jobs"]) == len(jobs)
+
+
 def test_shows_steps_of_failed_jobs_and_all_annotations(cli: Cli) -> None:
     output = cli("workflow", "status", RUN).out
     assert "✗  Test" in output

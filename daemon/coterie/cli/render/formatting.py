@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
-from coterie_protocols.results import get_conclusion
+from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.results import get_conclusion, is_failed_job
 
 if TYPE_CHECKING:
     from coterie.formats.documents import (
@@ -83,6 +84,26 @@ def get_run_conclusion(run: "RunDocument") -> str:
 def name_job(job: "JobDocument") -> str:
     """Return the name to display for a job, on one line. Older daemons send only its ID."""
     return " ".join(job.get("name", "").split()) or job["id"]
+
+
+def list_shown_jobs(run: "RunDocument") -> list["JobDocument"]:
+    """Return a run's jobs as its page lists them: called jobs replace their caller, unless only that has a problem."""
+    called: dict[str, list[JobDocument]] = {}
+    for job in run["jobs"]:
+        caller = job["id"]
+        while caller := caller.rpartition(CALL_SEPARATOR)[0]:
+            called.setdefault(caller, []).append(job)
+    return [job for job in run["jobs"] if job["id"] not in called or _has_own_problem(job, called[job["id"]])]
+
+
+def _has_own_problem(caller: "JobDocument", called: list["JobDocument"]) -> bool:
+    if caller["status"] not in ("failure", "cancelled"):
+        return bool(caller.get("refused_by"))
+    has_failed = is_failed_job(caller["status"], caller["reason"])
+    return not any(
+        job["status"] == caller["status"] or (has_failed and is_failed_job(job["status"], job["reason"]))
+        for job in called
+    )
 
 
 def map_job_names(run: "RunDocument") -> dict[str, str]:

@@ -24,6 +24,7 @@ from coterie.cli.render.formatting import (
     format_duration,
     format_run_time,
     get_run_conclusion,
+    list_shown_jobs,
     map_peer_names,
     name_job,
     seconds_between,
@@ -164,7 +165,7 @@ class LogTails:
 def render_run(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[str, str], rows_max: int | None) -> Tree:
     """Render a run. If it exceeds `rows_max` rows, finished and waiting jobs are collapsed into a count."""
     run, names, last_lines = sanitize_document(run), sanitize_document(names), sanitize_document(last_lines)
-    jobs = run["jobs"]
+    jobs = list_shown_jobs(run)
     elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
     tree = _render_root(run["workflow"], get_run_conclusion(run), f"{elapsed}  {run['run']}")
     lines = {

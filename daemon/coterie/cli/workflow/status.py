@@ -18,6 +18,7 @@ from coterie.cli.render.formatting import (
     format_finality,
     format_run_time,
     get_run_conclusion,
+    list_shown_jobs,
     map_job_names,
     map_peer_names,
     name_job,
@@ -204,7 +205,7 @@ def print_run(
     print_tests(tests)
     print()
     headings = ["job", "status", "peer", "attempt", "duration", "note"]
-    print_table(headings, [_format_row(job, names) for job in run["jobs"]], spare=["attempt", "peer"])
+    print_table(headings, [_format_row(job, names) for job in list_shown_jobs(run)], spare=["attempt", "peer"])
     print_omissions(run)
     for line in format_rejected_jobs(run, names):
         print_note(line)
