@@ -93,6 +93,8 @@ class _MirrorRepository(GitRepository):
     mirror: Mirror
 
     async def run_git(self, *arguments: str, stdin: str = "", environ: Mapping[str, str] | None = None) -> str:
+        if "--format=%s" in arguments:  # a run's title affects no guarantee, so it is not simulated
+            return ""
         await trio.sleep(self.mirror.command_s)
         try:
             return self.mirror.run(arguments, stdin)

@@ -90,13 +90,14 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
     )
     sha, provenance, links, commits = git.sha, git.provenance, _find_forge(git), payload.get("commits")
     pushed = reversed(commits[-PAYLOAD_COMMITS_MAX:]) if isinstance(commits, list) else ()
+    head_branch = get_string_at(payload, "pull_request", "head", "ref")
     return CommitInfo(
         sha,
         _get_subject(title or git.title),
         get_string_at(payload, "pull_request", "head", "sha") or sha,
         author or git.actor,
         git.actor,
-        get_string_at(payload, "pull_request", "head", "ref"),
+        "" if git.ref == f"refs/pull/{head_branch}" else head_branch,  # the default if the event names no branch
         links,
         provenance.pull_request if provenance else 0,  # `coterie submit` invents the number in its payload
         get_string_at(payload, "before")[:TITLE_CHARS_MAX],

@@ -315,6 +315,7 @@ class CommitWorkflows:
             repository_owner_id=_get_id(described.get("owner") if isinstance(described, dict) else None),
             former_names=repository.former_names,
             requester=event.requester,
+            title=event.title,
         )
         return (
             RunMetadata(sha=event.commit, ref=event.ref)

@@ -24,7 +24,7 @@ class RepositoryEvent:
 
     `subject` distinguishes it from other events with the same name, and is the same for every member that sees it.
     `changed` is None if the changed paths are unknown. `is_fork` means that `commit` contains a fork's code.
-    `requester` is the member that asked for the event.
+    `requester` is the member that asked for the event. `title` is the commit's subject, if the payload has no title.
     """
 
     name: str
@@ -38,6 +38,7 @@ class RepositoryEvent:
     is_fork: bool = False
     inputs: Mapping[str, str] = field(default_factory=dict[str, str])
     requester: str = ""
+    title: str = ""
 
 
 async def build_push_events(

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import quote
 
+from coterie.cluster.runs.submission import TITLE_CHARS_MAX
 from coterie.forge.api import GitHubApi
 from coterie.forge.public_fields import RELATED_REPOSITORIES, select_public_fields
 from coterie.forge.repositories.events import RepositoryEvent
@@ -27,6 +28,9 @@ _DIFF_COUNTS: Final = {"changed_files": "file", "additions": "insertion", "delet
 
 async def complete_event(subscription: Subscription, git: GitRepository, event: RepositoryEvent) -> RepositoryEvent:
     """Return the event with a complete payload, as far as the forge shows it. May raise UserError."""
+    if event.payload.keys().isdisjoint(("head_commit", "pull_request")):
+        subject = await git.query_line("log", "--max-count=1", "--format=%s", event.commit, "--") or ""
+        event = replace(event, title=subject[:TITLE_CHARS_MAX])
     if subscription.api is None:
         return event
     full_name = subscription.repository.full_name
