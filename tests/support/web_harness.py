@@ -51,8 +51,8 @@ class FakePeople:
             raise permission
         return permission
 
-    async def list_approvable(self, person, run):
-        return ()
+    async def list_decidable(self, person, run):
+        return {}
 
     async def _record(self, *arguments, **options):
         self.calls.append(arguments)

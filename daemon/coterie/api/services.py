@@ -46,6 +46,8 @@ class ApiServices:
     run_links: RunLinks | None = None
     serve_web: Callable[[Application], Awaitable[None]] | None = None
     """Serves run links and sign-in until cancelled, given the API."""
+    may_sign_in: Callable[[], bool] | None = None
+    """Returns whether this machine may sign people in. None if sign-in is not configured."""
     shells: ShellTunnels | None = None
     shared_values: SharedValueService | None = None
     people: PersonActions | None = None

@@ -134,10 +134,8 @@ class ForgeUnreachable(ApiError):
 
     def __init__(self, url: str, error: Exception) -> None:
         reason = str(error) or type(error).__name__
-        super().__init__(
-            f"cannot reach {url}: {reason}",
-            "check the network and the URL; use http:// if the server does not support TLS",
-        )
+        tls_hint = "; use http:// if the server does not support TLS" if url.startswith("https://") else ""
+        super().__init__(f"cannot reach {url}: {reason}", f"check the network and the URL{tls_hint}")
 
 
 class RateLimited(ApiError):

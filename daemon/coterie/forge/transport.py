@@ -5,8 +5,9 @@ The token is sent only to the API's origin, even if a redirect or `Link` header 
 
 import json
 import random
-from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import urljoin, urlsplit
@@ -37,6 +38,17 @@ RETRY_DELAY_S: Final = 1.0
 """The delay before the first retry. It doubles with each further retry, and jitter is added."""
 RATE_LIMIT_WAIT_S_MAX: Final = 90.0
 """The default for how long a request waits for a rate limit to reset."""
+_ATTEMPTS: Final = ContextVar("forge_attempts", default=ATTEMPTS_MAX)
+
+
+@contextmanager
+def limit_attempts(attempts: int) -> Generator[None]:
+    """Send each request of this task and its children at most `attempts` times, because a person is waiting."""
+    token = _ATTEMPTS.set(attempts)
+    try:
+        yield
+    finally:
+        _ATTEMPTS.reset(token)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +82,7 @@ class ApiTransport:
     async def send(self, request: ApiRequest) -> ApiResponse:
         """Send a request, with waits, retries and redirects. Raise ApiError for status 400 and above."""
         for attempt in range(1, ATTEMPTS_MAX + 1):
-            is_last = attempt == ATTEMPTS_MAX
+            is_last = attempt in (_ATTEMPTS.get(), ATTEMPTS_MAX)
             try:
                 response = await self._follow_redirects(request)
             except httpx.RequestError as error:

@@ -56,6 +56,7 @@ class HealthChecks:
     triggers: TriggerServices | None = None
     notifying: NotificationsApi | None = None
     sharing: SharedValueService | None = None
+    may_sign_in: Callable[[], bool] | None = None
 
     def run_checks(self) -> ChecksView:
         return ChecksView(tuple(self._iter_checks()))
@@ -94,6 +95,11 @@ class HealthChecks:
                         "repositories", "warn", message, "follow that advice; it is checked again within an hour"
                     )
         yield from self._check_environments(members)
+        if self.may_sign_in is not None and not self.may_sign_in():
+            message = "nobody can sign in here, because this machine may not vouch for people"
+            yield CheckView(
+                "sign-in", "fail", message, "on an admin, add `vouch` to its roles with `coterie peer role`"
+            )
         if self.notifying is not None:
             yield from check_notifications(self.notifying.status())
         if self.report is not None:

@@ -100,6 +100,25 @@ def test_most_of_a_thousand_parallel_jobs_share_one_box(results: list[Any]) -> N
     assert graph["height"] < 2000
 
 
+DECISIONS = register_script(
+    "run/waiting.js",
+    """
+        const { html, render } = await import(new URL("components.js", src));
+        return [[], ["deploy"]].map((ids) => {
+            const run = { run: "a", jobs: argument, reject_only: ids }, root = document.createElement("div");
+            render(html`<${it.Waiting} run=${run} row=${{ inputs: {} }} jobs=${argument} localPeer="you" />`, root);
+            const labels = [...root.querySelectorAll("button")].map((button) => button.textContent);
+            return ["Approve", "Reject"].filter((label) => labels.includes(label));
+        });
+    """,
+    [make_job("deploy", status="waiting", approvers=["you"], refused_by=[], environments=["production"])],
+)
+
+
+def test_a_person_who_started_a_deployment_can_only_reject_it(results: list[Any]) -> None:
+    assert results[DECISIONS] == [["Approve", "Reject"], ["Reject"]]
+
+
 NAMES = register_script(
     "run/jobnames.js",
     "return [...it.buildShortNames(argument)];",

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
+import httpx
 import pytest
 import trio
 from pydantic import ValidationError
@@ -18,6 +19,8 @@ from coterie.cluster.repository_records import delete_repository, save_repositor
 from coterie.cluster.views import ObstacleView
 from coterie.dashboard.web.routes import LINK_ROUTES, PERSON_ROUTES
 from coterie.dashboard.web.sessions import SESSION_S, PersonSessions
+from coterie.forge.api import GitHubApi
+from coterie.forge.hosts import parse_host
 from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
@@ -230,8 +233,9 @@ async def test_only_current_vouching_members_can_make_a_session(tmp_path: Path, 
         ]
         assert (await web.browser.get("/session", headers=valid)).status_code == 200
         assert {(await web.browser.get("/session", headers=headers)).status_code for headers in invalid} == {401}
-    async with WebHarness(tmp_path / "three", history, 3).start() as web:
-        assert (await web.sign_in()).headers["location"] == f"{URL}/?error=unavailable"
+    async with WebHarness(tmp_path / "three", history, 3).start() as three:
+        for response in (await three.browser.get("/sign-in"), await web.sign_in(finisher=three)):
+            assert response.headers["location"] == f"{URL}/?error=unavailable"
 
 
 async def test_signing_out_invalidates_copies_of_the_cookie(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -285,17 +289,54 @@ async def test_concurrent_sign_outs_are_recorded_once(web: WebHarness, monkeypat
 async def test_a_person_cannot_use_up_the_rate_limit_of_the_forge(
     web: WebHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run, lookup = await web.push(), AsyncMock(side_effect=[TryLater("the token was rejected"), ("build",)])
+    run, lookup = await web.push(), AsyncMock(side_effect=[TryLater("the token was rejected"), {"build": False}])
     view = web.service.run(run)
     waiting = replace(view, jobs=(replace(view.jobs[0], approvers=("team",)),))
     monkeypatch.setattr(DaemonService, "run", lambda *_: waiting)
     monkeypatch.setattr(RunQueries, "get_pending_approvals", lambda *_: [(SimpleNamespace(id="build"), None)])
-    monkeypatch.setattr(web.people, "list_approvable", lookup)
+    monkeypatch.setattr(web.people, "list_decidable", lookup)
     await web.sign_in()
     for expected in (["team"], ["team", "you"], ["team", "you"]):
         assert (await web.browser.get(f"/v1/workflows/{run}")).json()["jobs"][0]["approvers"] == expected
+    assert (await web.browser.get(f"/v1/workflows/{run}")).json()["reject_only"] == ["build"]
     statuses = [(await web.browser.post(f"/v1/workflows/{run}/cancel")).status_code for _ in range(32)]
     assert (statuses[29:], len(web.people.calls)) == ([200, 429, 429], 30)
+
+
+async def test_an_action_fails_quickly_while_the_forge_is_down(
+    web: WebHarness, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, refuse = await web.push(), Mock(side_effect=httpx.ConnectError("refused"))
+    api = GitHubApi(parse_host(FORGE, {}), None, httpx.AsyncClient(transport=httpx.MockTransport(refuse)))
+    monkeypatch.setattr(web.people, "rerun", lambda *_, **__: api.get("/user"))
+    await web.sign_in()
+    autojump_clock.autojump_threshold = 0.01
+    response = await web.browser.post(f"/v1/workflows/{run}/rerun", json={})
+    assert (refuse.call_count, response.status_code, response.json()["hint"]) == (2, 503, "try again later")
+
+
+@pytest.mark.parametrize("is_stalled", [False, True])
+async def test_a_workflow_of_a_lost_poller_does_not_hide_the_others(
+    web: WebHarness, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_stalled: bool
+) -> None:
+    lost, present, fetch = await web.register(APP), await web.register(HIDDEN), web.node.registry.fetch_listener
+
+    async def fetch_listener(registration):
+        if registration.op.name == lost:
+            if is_stalled:
+                await trio.sleep_forever()
+            raise TryLater("no reachable peer has the blob")
+        return await fetch(registration)
+
+    monkeypatch.setattr(web.node.registry, "fetch_listener", fetch_listener)
+    monkeypatch.setattr(web.node.registry, "is_stored", lambda registration: registration.op.name != lost)
+    web.people.permissions = dict.fromkeys((APP.id, HIDDEN.id), "write")
+    await web.sign_in()
+    autojump_clock.autojump_threshold = 0.01
+    listed = (await web.browser.get("/v1/registrations")).json()
+    assert [item["name"] for item in listed["registrations"]] == [present]
+    for name, status in ((lost, 503), (present, 200)):
+        assert (await web.browser.get("/v1/registrations/inputs", params={"name": name})).status_code == status
 
 
 async def test_a_run_shows_no_policy_or_quota_of_a_machine(web: WebHarness, monkeypatch: pytest.MonkeyPatch) -> None:

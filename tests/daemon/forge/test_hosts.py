@@ -73,3 +73,8 @@ async def test_an_unreachable_host_is_reported_with_its_url() -> None:
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
         with pytest.raises(ForgeUnreachable, match=r"cannot reach https://git\.example\.org\S*: ConnectError"):
             await detect_forge(parse_host("git.example.org", {}), http)
+
+
+def test_http_is_not_suggested_for_a_url_that_uses_it() -> None:
+    hints = [ForgeUnreachable(f"{scheme}://git.example.org", OSError()).hint for scheme in ("https", "http")]
+    assert ["use http://" in hint for hint in hints] == [True, False]

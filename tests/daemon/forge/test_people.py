@@ -107,7 +107,8 @@ async def test_a_deployment_needs_a_listed_person_who_did_not_start_it(world: Wo
             await people.decide(person, run)
     with pytest.raises(NotAllowed, match="only @acme/ops can approve"):
         await node.service.approve(run, None, False, "")
-    assert [bool(await people.list_approvable(person, run)) for person in (ada, bob)] == [False, True]
+    decidable = [list((await people.list_decidable(person, run)).values()) for person in (ada, bob, cleo)]
+    assert decidable == [[False], [True], []]
     await people.decide(bob, run, reject=True, comment="no")
     (job,) = node.service.run(run).jobs
     assert (job.reason, job.decided_by.login) == ("rejected by bob: no", "bob")
@@ -138,7 +139,7 @@ async def test_the_jobs_machine_rejects_a_self_review_that_a_member_let_through(
 async def test_the_refusal_for_an_unknown_pusher_names_the_ways_out(world: World) -> None:
     people, node, bob = world.harness.people, world.harness.node, world.get_person("bob")
     run = await world.push_deployment("@bob", world.harness.replica.me, pusher=UNKNOWN_USER)
-    assert await people.list_approvable(bob, run), "without the buttons, nobody would see the reason"
+    assert any((await people.list_decidable(bob, run)).values()), "without the button, nobody would see the reason"
     with pytest.raises(NotAllowed, match="did not say who pushed") as refusal:
         await people.decide(bob, run)
     assert "dispatch the workflow" in refusal.value.hint
@@ -152,6 +153,8 @@ async def test_only_writers_rerun_cancel_and_dispatch(world: World) -> None:
     await world.push_deployment("@bob")
     run = await people.dispatch(bob, world.id, DEPLOY, "", {})
     assert world.harness.list_plans()[-1].git.actor == service.run(run).person.login == "bob"
+    pushed, dispatched = [await OverviewService(service).get_row(item.run) for item in world.list_runs()[-2:]]
+    assert dispatched.title == pushed.title != ""
     for person, error in (
         (world.get_person("reader"), NotAllowed),
         (world.get_person("stranger"), NotFound),
@@ -219,6 +222,8 @@ async def test_a_comment_approves_only_the_full_id_of_a_forks_current_head(world
     world.github.state.push("bob/app", {"a": "1"})
     fork, own = open_pull_request(world.github, {"b": "1"}, fork="bob/app"), open_pull_request(world.github, {"b": "2"})
     await world.harness.poll()
+    rows = [await OverviewService(world.harness.node.service).get_row(run.run) for run in world.list_runs()]
+    assert {row.pull_request: row.head_branch for row in rows} == {1: "", 2: own["head"]["ref"]}
     reviewed, fork["head"]["sha"] = fork["head"]["sha"], push(world.github, "refs/pull/1/head", {"b": "3"})
     head = fork["head"]["sha"]
     for commit in (reviewed, head[:12], ""):

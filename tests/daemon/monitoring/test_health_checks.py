@@ -36,6 +36,12 @@ def test_a_healthy_daemon_passes_all_checks() -> None:
     assert [check.name for check in checks] == ["members", "time", "clock"]
 
 
+@pytest.mark.parametrize("may_vouch", [True, False])
+def test_sign_in_needs_a_member_that_may_vouch(may_vouch: bool) -> None:
+    checks = HealthChecks(FakeDaemon(), may_sign_in=lambda: may_vouch).run_checks().checks
+    assert [check.name for check in checks if check.level != "ok"] == ([] if may_vouch else ["sign-in"])
+
+
 def test_a_duplicate_identity_fails_the_check() -> None:
     daemon = FakeDaemon()
     status = replace(daemon.get_status(), twin="copy at /ip4/192.0.2.7/tcp/7411", found_bytes=2 * 10**9)

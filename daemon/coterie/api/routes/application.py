@@ -79,7 +79,9 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(build_value_router(daemon, services.shared_values, "variables"))
     app.include_router(build_environment_router(daemon, services.shared_values, services.people))
     report = None if services.network_reporter is None else services.network_reporter.report
-    checks = HealthChecks(daemon, report, services.triggers, services.notifications, services.shared_values)
+    checks = HealthChecks(
+        daemon, report, services.triggers, services.notifications, services.shared_values, services.may_sign_in
+    )
     app.include_router(build_check_router(checks, services.network_reporter))
     if services.executions is not None:
         app.include_router(build_execution_router(daemon, services.executions, uploads))

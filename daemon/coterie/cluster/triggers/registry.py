@@ -146,11 +146,14 @@ class WorkflowRegistry:
         listeners = ((item, self._read_stored_listener(item)) for item in coterie.registrations.values())
         return list_registered_files(((item, found) for item, found in listeners if found), coterie.repositories)
 
+    def is_stored(self, registration: Registration) -> bool:
+        """Return whether a workflow's listener can be read without asking another member."""
+        return self._listeners.is_cached(registration.op.workflow) or self._blobs.has(registration.op.workflow)
+
     def _read_stored_listener(self, registration: Registration) -> Listener | None:
         """Return None if the workflow has not arrived yet or is unreadable, which is reported when it has to start."""
-        cid = registration.op.workflow
         try:
-            return self._listeners.read(cid) if self._listeners.is_cached(cid) or self._blobs.has(cid) else None
+            return self._listeners.read(registration.op.workflow) if self.is_stored(registration) else None
         except (UserError, BadMessage):
             return None
 

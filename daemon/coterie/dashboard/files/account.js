@@ -10,7 +10,7 @@ const SIGN_IN_ERRORS = new Map([
   ["denied", "The forge did not authorize the sign-in."],
   ["forge", "The forge did not confirm the sign-in. If this persists, ask an admin to check the daemon's log."],
   ["no-access", "Your account can read none of the repositories that run here."],
-  ["unavailable", "This machine may not sign people in. Ask an admin to check the daemon's log."],
+  ["unavailable", "This machine may not sign people in. Ask an admin to give it the role vouch."],
 ]);
 
 /** `target` keeps the router from handling the link. */

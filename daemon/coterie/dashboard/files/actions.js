@@ -20,15 +20,15 @@ export async function rerun(run, scope = {}) {
 export const rerunFailed = (run) => rerun(run, { failed: true });
 
 /** Controls to approve or reject a job that is waiting for the user's approval. `request` is as in Request. */
-export function Approval({ run, job, name, environments, commit, request }) {
+export function Approval({ run, job, name, environments, commit, request, isRejectOnly }) {
   const [comment, setComment] = useState("");
   const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });
   return html`<div class="decision">
     <${Request} row=${request} />
-    <p>Approve ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}for <b>${environments.join(", ")}</b>?</p>
+    <p>${isRejectOnly ? "You started this run, so you cannot approve it. Reject" : "Approve"} ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}for <b>${environments.join(", ")}</b>?</p>
     <input type="text" aria-label="Comment on ${name}" placeholder="Comment" value=${comment}
       onInput=${(event) => setComment(event.target.value)} />
-    <${Button} kind="main" onPress=${() => submitDecision(false)}>Approve<//>
+    ${isRejectOnly ? null : html`<${Button} kind="main" onPress=${() => submitDecision(false)}>Approve<//>`}
     <${Button} confirmText="Reject ${name}? The job will fail." onPress=${() => submitDecision(true)}>Reject<//>
   </div>`;
 }

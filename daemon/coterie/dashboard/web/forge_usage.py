@@ -1,5 +1,6 @@
 """Limits the requests to the forge that one person can cause. They share the rate limit of the member's polls."""
 
+from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
@@ -29,25 +30,27 @@ class ForgeUsage:
 
     def __init__(self) -> None:
         self._actions = RateLimiter(ACTIONS_PER_S, ACTIONS_BURST)
-        self._approvable = BoundedCache[tuple[Person, str, frozenset[str]], tuple[float, tuple[str, ...]]](CACHED_MAX)
+        self._approvable = BoundedCache[tuple[Person, str, frozenset[str]], tuple[float, Mapping[str, bool]]](
+            CACHED_MAX
+        )
 
     def admit_action(self, person: Person) -> None:
         """Count a write. Raise RequestRejected if it exceeds the rate."""
         if not self._actions.allow(person.id, trio.current_time()):
             raise RequestRejected(HTTPStatus.TOO_MANY_REQUESTS, "you have made too many changes", "wait a minute")
 
-    async def list_approvable(
+    async def list_decidable(
         self, people: PersonActions, replica: Replica, person: Person, run: Run
-    ) -> tuple[str, ...]:
-        """Return the waiting jobs that a person may approve, or none if the forge does not say."""
+    ) -> Mapping[str, bool]:
+        """Return the result of `PersonActions.list_decidable`, or no jobs if the forge does not say."""
         if not (waiting := frozenset(spec.id for spec, _ in replica.runs.get_pending_approvals(run))):
-            return ()
-        expires_at, jobs = self._approvable.get(key := (person, run.id, waiting), (float("-inf"), ()))
+            return {}
+        expires_at, jobs = self._approvable.get(key := (person, run.id, waiting), (float("-inf"), dict[str, bool]()))
         if expires_at <= trio.current_time():
             try:
-                jobs = await people.list_approvable(person, run.id)
+                jobs = await people.list_decidable(person, run.id)
             except UserError as error:
                 log.warning("cannot look up an approver", login=person.login, reason=error.message, hint=error.hint)
-                return ()
+                return {}
             self._approvable.put(key, (trio.current_time() + APPROVABLE_S, jobs))
         return jobs

@@ -5,11 +5,13 @@ lists, counts and histories that they return consist of such runs only.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final, NamedTuple, TypeVar
 
+import structlog
+import trio
 from pydantic import TypeAdapter, ValidationError
 from pydantic_core import to_jsonable_python
 from starlette.requests import Request
@@ -32,9 +34,11 @@ from coterie.dashboard.web.forge_usage import ForgeUsage
 from coterie.dashboard.web.viewers import Viewer
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.repositories.names import build_name_prefix
+from coterie.forge.responses import is_temporary
+from coterie.forge.transport import limit_attempts
 from coterie.peer.fetch_server import closing
 from coterie_protocols.clock.people import Person
-from coterie_protocols.errors import NotAllowed, NotFound
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.replica import Replica
@@ -46,7 +50,13 @@ T = TypeVar("T")
 LINK_DOWNLOAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """The size of the end of a log that a run link can download in one request."""
 SIGNED_IN_APPROVER: Final = "you"
-"""Added to the approvers of the jobs that the viewer may approve."""
+"""Added to the approvers of the jobs that the viewer may decide. The run's `reject_only` lists some of these."""
+ACTION_ATTEMPTS_MAX: Final = 2
+"""How often a request to the forge is sent for a person's action."""
+WORKFLOW_FETCH_S_MAX: Final = 5.0
+"""How long the list of workflows waits for those that this machine does not store."""
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,10 +119,21 @@ async def respond(backend: Backend, api: Application, viewer: Viewer, request: R
             call = Call(backend, api, viewer, request, parameters.get("run", ""), parameters.get("job", ""))
             if "run" in parameters and not call.can_see(call.run):
                 raise NotFound("this run does not exist, has expired, or is not visible to you")
-            if method == "POST":
-                backend.forge_usage.admit_action(call.person)
-            return await handle(call)
+            return await (_act(handle, call) if method == "POST" else handle(call))
     raise NotFound("this route is not available here")
+
+
+async def _act(handle: Handler, call: Call) -> Application:
+    """Handle a write. The details of a forge's outage are logged, because only an admin can act on them."""
+    call.backend.forge_usage.admit_action(call.person)
+    try:
+        with limit_attempts(ACTION_ATTEMPTS_MAX):
+            return await handle(call)
+    except UserError as error:
+        if not is_temporary(error):
+            raise
+        log.warning("cannot act for a person", login=call.person.login, reason=error.message, hint=error.hint)
+        raise TryLater("the forge is unavailable", "try again later") from None
 
 
 async def _forward(call: Call) -> Application:
@@ -188,18 +209,19 @@ async def _get_run(call: Call) -> Application:
     backend, replica = call.backend, call.backend.replica
     run, name_of, stored = backend.daemon.run(call.run), replica.members.get_name, replica.runs.get(RunId(call.run))
     assert stored is not None, "the viewer can see it"
-    approvable = await backend.forge_usage.list_approvable(backend.people, replica, call.person, stored)
+    decidable = await backend.forge_usage.list_decidable(backend.people, replica, call.person, stored)
     jobs = tuple(
         replace(
             job,
             placement_note="",
             refused_by=(),
-            approvers=job.approvers + (SIGNED_IN_APPROVER,) * (job.id in approvable),
+            approvers=job.approvers + (SIGNED_IN_APPROVER,) * (job.id in decidable),
         )
         for job in run.jobs
     )
     peers = filter(None, (run.submitter, run.cancelled_by, *(job.peer for job in jobs)))
     document = to_jsonable_python(replace(run, jobs=jobs, limits={}, warnings=(), missing_voters=()))
+    document["reject_only"] = [job for job, may_approve in decidable.items() if not may_approve]
     return build_json_response(document | {"machines": {peer: name_of(PeerId(peer)) for peer in peers}})
 
 
@@ -215,27 +237,29 @@ class _Workflow(NamedTuple):
     file: str
 
 
-async def _list_workflows(call: Call) -> dict[str, _Workflow]:
-    """Return the workflows that pollers have registered for the viewer's writable repositories, by name."""
-    prefixes = tuple(map(build_name_prefix, call.list_repositories(call.viewer.writable)))
-    workflows: dict[str, _Workflow] = {}
-    for name, registration in list(call.backend.replica.coterie.registrations.items()):
-        if name.startswith(prefixes):
-            listener = await call.backend.registry.fetch_listener(registration)
-            provenance = listener.git.provenance
-            if provenance and provenance.is_fetched and provenance.repository_id in call.viewer.writable:
-                workflows[name] = _Workflow(provenance.repository_id, listener.file)
-    return workflows
-
-
 async def _find_workflow(call: Call, name: str) -> _Workflow:
-    if (workflow := (await _list_workflows(call)).get(name)) is None:
-        raise NotFound("this workflow does not exist, or you may not start it")
-    return workflow
+    """Return a workflow that a poller has registered for one of the viewer's writable repositories."""
+    prefixes = tuple(map(build_name_prefix, call.list_repositories(call.viewer.writable)))
+    if name.startswith(prefixes) and (registration := call.backend.replica.coterie.registrations.get(name)):
+        try:
+            with trio.fail_after(WORKFLOW_FETCH_S_MAX):
+                listener = await call.backend.registry.fetch_listener(registration)
+        except (TryLater, trio.TooSlowError):
+            raise TryLater("this workflow is on a machine that is offline", "try again later") from None
+        provenance = listener.git.provenance
+        if provenance and provenance.is_fetched and provenance.repository_id in call.viewer.writable:
+            return _Workflow(provenance.repository_id, listener.file)
+    raise NotFound("this workflow does not exist, or you may not start it")
 
 
 async def _list_registrations(call: Call) -> Application:
-    workflows = await _list_workflows(call)
+    """Only a poller may store its workflows. If it fails, they are left out until the next one registers them."""
+    workflows, deadline = set[str](), trio.current_time() + WORKFLOW_FETCH_S_MAX
+    registrations = call.backend.replica.coterie.registrations
+    for name in sorted(registrations, key=lambda name: not call.backend.registry.is_stored(registrations[name])):
+        with trio.move_on_at(deadline), suppress(NotFound, TryLater):
+            await _find_workflow(call, name)
+            workflows.add(name)
     views = (view for view in call.backend.registry.list_registrations() if view.name in workflows)
     visible = (
         view

@@ -29,9 +29,12 @@ class PersonSessions:
     host: str
     now_ms: Callable[[], int]
 
+    def may_issue(self) -> bool:
+        return self.peer.replica.members.may_vouch(self.peer.replica.me)
+
     def issue(self, person: Person) -> str:
         """Return the value of a session's cookie. Raise NotAllowed if this member may not vouch."""
-        if not self.peer.replica.members.may_vouch(self.peer.replica.me):
+        if not self.may_issue():
             raise NotAllowed("this machine may not vouch for people", "ask an admin to give it the role `vouch`")
         expires_ms = self.now_ms() + SESSION_S * 1000
         claims = f"{person.id}.{person.login.encode().hex()}.{self._count_sign_outs(person.id)}.{expires_ms}"

@@ -45,6 +45,8 @@ class SignIn:
         return self.sessions.verify(self._get_cookie(request, _SESSION_COOKIE))
 
     def start(self, request: Request) -> Response:
+        if not self.sessions.may_issue():
+            return self._redirect("/?error=unavailable")
         state, verifier = secrets.token_urlsafe(32), secrets.token_urlsafe(32)
         next_path = _require_local(request.query_params.get("next", ""))
         response = RedirectResponse(self.oauth.build_authorization_url(state, verifier), HTTPStatus.SEE_OTHER)

@@ -20,12 +20,13 @@ from coterie_protocols.scheduling.approval import SELF_REVIEW_DENIED, Gate, is_f
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environments import has_unknown_actor, is_self_review
 
+_Gates = Sequence[tuple[TaskSpec, Gate]]
+
 
 class _UnknownPusher(NotAllowed):
     """No person can approve these gates, because any of them may have started the run."""
 
-    def __init__(self, run: Run, gates: Sequence[tuple[TaskSpec, Gate]]) -> None:
-        self.tasks = tuple(spec.id for spec, _ in gates)
+    def __init__(self, run: Run, gates: _Gates) -> None:
         hint = "dispatch the workflow instead; with a webhook, the pushers of later runs are known"
         if not all(name_forge_approver(entry) for _, gate in gates for entry in gate.approvers):
             hint = f"run `{format_run_command('approve', run)}` on a member that is an approver, or {hint}"
@@ -81,20 +82,28 @@ class PersonActions:
     ) -> None:
         """Approve or reject a fork's commit, or the waiting deployments of a run or of one job."""
         run, access = await self._find_run(person, run_id)
-        person, tasks = await self._select_tasks(person, run, access, job, reject)
+        person, gates = await self._select_gates(person, run, access, job)
+        if not reject:
+            gates = await self._exclude_self_review(person, run, gates)
+        tasks = tuple(spec.id for spec, _ in gates)
         await decide_tasks(self.peer, run, lambda: tasks, reject, comment, person)
 
-    async def list_approvable(self, person: Person, run_id: str) -> tuple[str, ...]:
-        """Return the waiting tasks that `decide` would approve, or refuse only because the pusher is unknown."""
+    async def list_decidable(self, person: Person, run_id: str) -> dict[str, bool]:
+        """Return the waiting tasks that a person may reject, each with whether to offer its approval as well."""
         run, access = await self._find_run(person, run_id)
         if not self.peer.replica.runs.get_pending_approvals(run):
-            return ()
+            return {}
         try:
-            return (await self._select_tasks(person, run, access, None, reject=False))[1]
-        except _UnknownPusher as refusal:  # the person can reject them, and an attempt to approve names the way out
-            return refusal.tasks
+            person, gates = await self._select_gates(person, run, access, None)
         except NotAllowed:
-            return ()
+            return {}
+        try:
+            approvable = await self._exclude_self_review(person, run, gates)
+        except _UnknownPusher:  # an attempt to approve names the way out
+            approvable = gates
+        except NotAllowed:
+            approvable = []
+        return {spec.id: False for spec, _ in gates} | {spec.id: True for spec, _ in approvable}
 
     async def resolve_approvers(self, approvers: Sequence[str], repository: str) -> tuple[str, ...]:
         """Look up each `@login` and `@org/slug` on a repository's forge, or without one, on the only forge."""
@@ -160,9 +169,7 @@ class PersonActions:
             raise NotAllowed(f"{person.login} does not have write access to the repository")
         self.peer.replica.members.require_voucher()
 
-    async def _select_tasks(
-        self, person: Person, run: Run, access: _Access, job: str | None, reject: bool
-    ) -> tuple[Person, tuple[str, ...]]:
+    async def _select_gates(self, person: Person, run: Run, access: _Access, job: str | None) -> tuple[Person, _Gates]:
         """Return the person with the teams that matter, and the tasks that they may decide."""
         assert access.api is not None, "the person has a permission"
         replica = self.peer.replica
@@ -180,13 +187,17 @@ class PersonActions:
         gates = [(spec, gate) for spec, gate in gates if may_decide(run, gate, person)]
         if not gates:
             raise NotAllowed(f"{person.login} is not an approver of this environment")
-        if not reject and any(gate.prevents_self_review for _, gate in gates):
+        return person, gates
+
+    async def _exclude_self_review(self, person: Person, run: Run, gates: _Gates) -> _Gates:
+        """Return the gates that the person may also approve. Raise NotAllowed if there are none."""
+        if any(gate.prevents_self_review for _, gate in gates):
             plan = await self.reruns.fetch_plan(run)
-            if is_self_review(person, replica.runs.list_all_initiators(run), plan):
+            if is_self_review(person, self.peer.replica.runs.list_all_initiators(run), plan):
                 allowed = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
                 if not allowed and has_unknown_actor(plan):
                     raise _UnknownPusher(run, gates)
                 if not allowed:
                     raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")
-                gates = allowed
-        return person, tuple(spec.id for spec, _ in gates)
+                return allowed
+        return gates

@@ -21,7 +21,8 @@ export function Waiting({ run, row, jobs, explanation = null, getPeerName, local
   return html`<section aria-labelledby="waiting">
     <h2 id="waiting">${jobs.some((job) => !job.approvers.length) ? "Waiting to start" : "Waiting for approval"}</h2>
     ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} row=${row} jobs=${group}
-      name=${names.get(group[0].id)} explanation=${explanation} getPeerName=${getPeerName} canApprove=${group[0].approvers.includes(localPeer)} />`)}
+      name=${names.get(group[0].id)} explanation=${explanation} getPeerName=${getPeerName} canApprove=${group[0].approvers.includes(localPeer)}
+      isRejectOnly=${run.reject_only?.includes(group[0].id)} />`)}
     ${reasons.length > VISIBLE_REASONS_MAX ? html`<p class="quiet-text">More jobs are waiting for other reasons; see the job list.</p>` : null}
   </section>`;
 }
@@ -51,10 +52,10 @@ export function Approvals({ run, commit }) {
   </section>`;
 }
 
-function Reason({ run, row, jobs, name, explanation, getPeerName, canApprove }) {
+function Reason({ run, row, jobs, name, explanation, getPeerName, canApprove, isRejectOnly }) {
   const [job] = jobs;
   const blockers = explanation?.machines ?? job.refused_by;
-  const reason = canApprove ? "" : (job.refused_by.length ? "" : explanation?.why) || job.reason; // the list below shows which machines rejected the job
+  const reason = canApprove && !isRejectOnly ? "" : (job.refused_by.length ? "" : explanation?.why) || job.reason; // the list below shows which machines rejected the job
   return html`<article class="reason">
     <h3><${StatusIcon} kind=${job.approvers.length ? "asks" : "waiting"} /><a href=${buildJobPath(run, job.id)} title=${job.id}>${name}</a>
       ${jobs.length > 1 ? html` <span class="quiet-text">and ${formatCount(jobs.length - 1, "more job")}</span>` : null}</h3>
@@ -62,6 +63,6 @@ function Reason({ run, row, jobs, name, explanation, getPeerName, canApprove }) 
     <ul class="candidates">${blockers.map(({ why, peers, count: total }) => html`<li key=${why}>
       <${StatusIcon} kind=${why ? "failure" : "success"} /><b>${peers.map(getPeerName).join(", ")}</b>
       ${total > peers.length ? `and ${(total - peers.length).toLocaleString("en")} more ` : ""}${why || "can run this job"}</li>`)}</ul>
-    ${canApprove && row ? html`<${Approval} run=${run} job=${job.id} name=${name} environments=${job.environments} commit=${row.head} request=${row} />` : null}
+    ${canApprove && row ? html`<${Approval} run=${run} job=${job.id} name=${name} environments=${job.environments} commit=${row.head} request=${row} isRejectOnly=${isRejectOnly} />` : null}
   </article>`;
 }
