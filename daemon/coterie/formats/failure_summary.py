@@ -22,7 +22,8 @@ _PATTERNS: Final = (
     r"(?i)^(.*\bassert(?:ion)?\b.*\bfailed\b.*)",  # Rust, C
     r"^((?:[\w.]+\.)?[A-Z]\w*(?:Error|Exception): .+)",
     r"^(● .+|not ok .+|--- FAIL: .+)",  # Jest, TAP, Go
-    r"(?i)^(.*\b(?:error|fatal|panic)(?:\[\w+\]| TS\d+)?: .+)",  # compilers and most other programs
+    # Compilers and most other programs, and the reason that `git push` prints before its generic error.
+    r"(?i)^(?:! (?=\[))?(.*\b(?:error|fatal|panic)(?:\[\w+\]| TS\d+)?: .+|\[(?:remote )?rejected\] .+ -> .+)",
     r"^(FAIL(?:ED)?\b.+)",
 )
 """The lines that explain a failure, most specific first. The group is the explanation."""

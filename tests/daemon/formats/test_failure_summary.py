@@ -4,6 +4,8 @@ import pytest
 
 from coterie.formats.failure_summary import TAIL_CHARS_MAX, OutputTail, explain_exit_code, summarize_failure
 
+PUSH_FAILED = "error: failed to push some refs to 'https://forge.test/acme/app'"
+
 
 @pytest.mark.parametrize(
     ("output", "summary"),
@@ -16,6 +18,9 @@ from coterie.formats.failure_summary import TAIL_CHARS_MAX, OutputTail, explain_
         ("##[error]Process completed with exit code 1.", ""),
         ("a\ngit: 'lfs' is unknown\n\nThe most similar commands are\n\tlog\n\tls", "git: 'lfs' is unknown"),
         ("go biuld: unknown command\nRun 'go help' for usage.", "go biuld: unknown command"),
+        (f" ! [remote rejected] a -> a (stopped a loop)\n{PUSH_FAILED}", "[remote rejected] a -> a (stopped a loop)"),
+        (f" ! [rejected]  a -> a (fetch first)\n{PUSH_FAILED}\nhint: pull", "[rejected]  a -> a (fetch first)"),
+        (f"remote: error: GH006\n ! [remote rejected] a -> a (declined)\n{PUSH_FAILED}", "remote: error: GH006"),
         ("no such target\nDid you mean this?\n  all\nthe total is wrong", "the total is wrong"),
     ],
 )
