@@ -113,7 +113,7 @@ def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
     assert all(check.level == "warn" and check.fix for check in checks)
     assert checks[0].value.startswith("broken.yml:")
     assert sorted(check.name.removeprefix("workflow ") for check in checks[1:-1]) == KINDS
-    assert checks[-1].value.endswith("not set: KEY")
+    assert (checks[-1].name, checks[-1].value.endswith("not set: KEY")) == ("workflow secret", True)
 
 
 @pytest.mark.parametrize("isolation", ["bwrap", pytest.param("host", marks=pytest.mark.nightly)])

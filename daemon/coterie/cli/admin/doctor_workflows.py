@@ -57,7 +57,7 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
             repository = find_added_name(client, names) or next(iter(names), "")
             command = f"coterie secret set {missing[0]}{format_scope_options('', repository)}"
         problem = f"secrets that are used but not set: {format_names(missing)}"
-        checks.append(Check("workflow token", "warn", problem, f"set each one, as in: {command}"))
+        checks.append(Check("workflow secret", "warn", problem, f"set each one, as in: {command}"))
     yield from checks or [Check("workflows", "ok", f"no obstacles found in {directory}")]
 
 
