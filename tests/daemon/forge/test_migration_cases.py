@@ -1,8 +1,11 @@
 """Tests migrations of repositories that are not in the usual state, against the fake GitHub."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
+from functools import partial
+from unittest.mock import Mock
 
 import pytest
+import trio
 
 from coterie.forge.migration import handover
 from coterie.forge.migration.catch_up import CatchUp
@@ -14,12 +17,14 @@ from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import Policy
+from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.plan import plan_workflow
 from daemon.forge.test_added_on_github import open_pull_request, push
 from daemon.forge.test_migration import CHECK, DISABLE, STEPS, WORKFLOWS, World, push_workflows
 from daemon.forge.test_migration import github as github
 from daemon.forge.test_migration import world as world
+from support.cli_runner import CliResult, run_command
 from support.fake_forge.forge import make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
 from support.git_repository import WorkTree
@@ -229,6 +234,7 @@ async def test_a_handover_names_the_runs_that_outlive_it(world: World) -> None:
         view = await world.migrate(step, "deploy.yml", is_dry_run=is_dry_run)
         return [note for note in view.notes if "unfinished" in note]
 
+    world.repo.environments = []
     world.push()
     assert await find_notes("move", is_dry_run=True) == []
     world.push()
@@ -243,6 +249,61 @@ async def test_a_handover_names_the_runs_that_outlive_it(world: World) -> None:
     [note] = await find_notes("undo", is_dry_run=True)
     assert f"coterie cancel {run.id[:12]}" in note
     assert await find_notes("undo", is_dry_run=False) == [note]
+
+
+@pytest.mark.parametrize("condition", ["", "if: always(), "])
+async def test_an_undo_cancels_the_deployments_that_wait_for_approval(world: World, condition: str) -> None:
+    text = f"on: [push, pull_request]\njobs: {{a: {{{condition}environment: production, {STEPS}}}}}"
+    push_workflows(world, deploy=f"concurrency: ${{{{ github.ref }}}}\n{text}", other=text)
+    world.repo.environments[0]["deployment_branch_policy"] = None
+    await world.migrate("move", "deploy.yml", "other.yml")
+    open_pull_request(world.github, {"b": "1"})
+    for _ in range(2):  # the second deployment is queued behind the first
+        world.push()
+        await world.harness.poll()
+    runs = world.harness.replica.runs
+    before = set(runs.unfinished)
+    waiting = {run for run in before if run.origin.event == "push" and run.origin.file[1].endswith("deploy.yml")}
+    preview = await world.migrate("undo", "deploy.yml", is_dry_run=True)
+    cancels = {f"cancel the run {run.id[:12]} of deploy.yml, which waits for approval" for run in waiting}
+    assert (len(cancels), set(preview.changes)) == (2, {*cancels, "enable deploy.yml on the forge"})
+    assert (len(before), set(runs.unfinished)) == (6, before)
+    undone = await world.migrate("undo", "deploy.yml", confirmed=(*preview.chosen, *preview.changes))
+    assert set(runs.unfinished) == before - waiting
+    assert {runs.get_conclusion(run) for run in waiting} == {"cancelled"}
+    assert "unfinished" not in " ".join((*preview.notes, *undone.notes))
+
+
+async def test_an_undo_cancels_nothing_of_a_workflow_that_keeps_running_here(world: World) -> None:
+    world.repo.disabled.add(f"{WORKFLOWS_DIR}/deploy.yml")
+    await world.harness.service.add(world.url, "", "", None, files=("deploy.yml",))
+    await world.migrate("move", "deploy.yml")
+    world.push()
+    await world.harness.poll()
+    undone = await world.migrate("undo")
+    [run] = world.harness.replica.runs.unfinished
+    assert (get_modes(undone), undone.changes) == ({"deploy.yml": "run"}, ())
+    assert any(map(get_gate, run.specs.values()))
+
+
+async def test_an_unattended_move_needs_the_secrets_of_its_workflows(world: World, monkeypatch, capsys) -> None:
+    def migrate_repository(request):
+        options = {"is_dry_run": request.get("dry_run", False), "confirmed": request.get("confirmed")}
+        return asdict(trio.from_thread.run(partial(world.migrate, request["step"], *request["workflows"], **options)))
+
+    async def move(*options: str) -> CliResult:
+        arguments = ("repository", "migrate", world.url, "--move", "--yes", *options)
+        return await trio.to_thread.run_sync(run_command, capsys, *arguments)
+
+    monkeypatch.setattr("coterie.cli.forge.migrate.get_client", lambda _: Mock(migrate_repository=migrate_repository))
+    monkeypatch.setattr("coterie.cli.forge.migrate.refresh_recorded_names", Mock())
+    refused = await move()
+    assert (refused.code, world.repo.disabled) == (2, set())
+    assert all(text in refused.err for text in ("COVERAGE, DEPLOY", "coterie secret set", "--allow-unset-secrets"))
+    assert (await move("-w", "ci.yml", "--allow-unset-secrets")).code == 0
+    name = (await world.migrate("plan")).repository
+    await world.service.sharing.set_value("secret", name, "production", "DEPLOY", "value")
+    assert ((await move()).code, len(world.repo.disabled)) == (0, 3)
 
 
 async def test_an_offline_member_prevents_an_undo_before_anything_stops(world: World, monkeypatch) -> None:

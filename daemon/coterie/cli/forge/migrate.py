@@ -14,8 +14,9 @@ from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.workflow.recorded_names import refresh_recorded_names
 from coterie.client.calls.connection import StreamEnded
-from coterie.formats.documents import MigratedWorkflowDocument, MigrationDocument
+from coterie.formats.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
 from coterie.formats.humanize import format_duration
+from coterie_protocols.errors import UserError
 
 _MODES: Final = {"run": "runs", "moved": "runs", "shadow": "shadow", "off": "off"}
 _NEXT: Final = {
@@ -36,6 +37,7 @@ _NEXT: Final = {
 @click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
 @click.option("--app", is_flag=True, help="First create and install a GitHub App, and restart the daemon to use it.")
 @click.option("--yes", is_flag=True, help="Change the forge without asking.")
+@click.option("--allow-unset-secrets", is_flag=True, help="With --move --yes, move even if some secrets are not set.")
 def migrate(
     socket: Path | None,
     as_json: bool,
@@ -47,6 +49,7 @@ def migrate(
     with_token: bool,
     app: bool,
     yes: bool,
+    allow_unset_secrets: bool,
     config: Path | None,
 ) -> None:
     """Move a repository's workflows from GitHub Actions, or from the Actions of Gitea or Forgejo.
@@ -69,6 +72,8 @@ def migrate(
         if preview["chosen"] or preview["changes"]:
             _confirm(preview, step)
         request["confirmed"] = (*preview["chosen"], *preview["changes"])
+    elif step == "move" and not allow_unset_secrets:
+        _require_secrets(client.migrate_repository({**request, "dry_run": True}))
     try:
         document = client.migrate_repository(request)
     except (KeyboardInterrupt, StreamEnded):
@@ -97,6 +102,23 @@ def _confirm(preview: MigrationDocument, step: str) -> None:
     confirm(f"Run {', '.join(preview['chosen'])} only on the {place}?" if preview["chosen"] else "Continue?", yes=False)
 
 
+def _require_secrets(preview: MigrationDocument) -> None:
+    """Refuse an unattended move whose jobs would get empty secrets."""
+    for note in preview["notes"]:  # those about imports are not repeated
+        print_message(note)
+    if preview["chosen"] and (secrets := preview["secrets"]):
+        raise UserError(
+            f"nothing has moved, because these secrets are not set: {', '.join(item['name'] for item in secrets)}",
+            f"set each one, as in: {_format_command(secrets[0], preview['repository'])}; "
+            "if the workflows do not need them, add --allow-unset-secrets",
+        )
+
+
+def _format_command(secret: MissingSecretDocument, repository: str) -> str:
+    scope = ("--environment", secret["environment"]) if secret["environment"] else ()
+    return shlex.join(("coterie", "secret", "set", secret["name"], "-r", repository, *scope))
+
+
 def _print_plan(document: MigrationDocument) -> None:
     rows = [[item["file"], item["on_forge"], _MODES[item["mode"]], _describe(item)] for item in document["workflows"]]
     print_table(["workflow", "on the forge", "here", "plan"], rows)
@@ -122,10 +144,7 @@ def _print_plan(document: MigrationDocument) -> None:
     if document["secrets"]:
         print_text("\nThe forge does not reveal secrets. Jobs get empty values until you set these:")
     for secret in document["secrets"]:
-        scope = ("--environment", secret["environment"]) if secret["environment"] else ()
-        print_text(
-            "  " + shlex.join(("coterie", "secret", "set", secret["name"], "-r", document["repository"], *scope))
-        )
+        print_text(f"  {_format_command(secret, document['repository'])}")
     for note in document["notes"]:
         print_message(note)
 

@@ -6,16 +6,18 @@ may have run is recorded, or when every poller has stopped. An event in between 
 
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.cluster.views import RUN_CHARS_SHOWN
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.migration.bindings import bind_check
 from coterie.forge.migration.catch_up import CatchUp
 from coterie.forge.migration.state import WRITE_DEFAULT_KEY, MigrationState, build_binding_key
+from coterie.forge.migration.unfinished_runs import cancel_waiting_runs
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import list_pull_requests
 from coterie.forge.repositories.pushes import Refs, read_refs
@@ -32,6 +34,7 @@ from coterie.forge.repositories.workflow_modes import (
 from coterie.forge.responses import ApiError, is_denied, is_temporary
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
@@ -45,7 +48,7 @@ class Handover:
     """The handover of the workflow `files`. Its steps can be repeated after a failure, and may raise UserError.
 
     A move also stops the `staying` workflows here, which have run on both sides. With `grants_write`, it gives write
-    access to jobs without `permissions`.
+    access to jobs without `permissions`. An undo cancels the `waiting` runs, which are mapped to their files.
     """
 
     sync: RepositorySync
@@ -53,6 +56,7 @@ class Handover:
     files: Sequence[str]
     staying: Sequence[str] = ()
     grants_write: bool = False
+    waiting: Mapping[RunId, str] = field(default_factory=dict[RunId, str])
 
     @property
     def _peer(self) -> Peer:
@@ -189,7 +193,22 @@ class Handover:
         checks = (f"restore the source of the check {item.name!r} on {item.branch}" for item in self._list_rebound())
         default = ["make the token of jobs without `permissions` read-only again"] if self._revokes_write() else []
         reset = ["reset the forge's schedules, which cancels its scheduled runs"] if self._list_overdue() else []
-        return [*reset, *(f"enable {file} on the forge" for file in self.list_to_enable()), *checks, *default]
+        cancels = sorted(
+            f"cancel the run {run[:RUN_CHARS_SHOWN]} of {file}, which waits for approval"
+            for run, file in self.waiting.items()
+        )
+        enables = (f"enable {file} on the forge" for file in self.list_to_enable())
+        return [*reset, *cancels, *enables, *checks, *default]
+
+    def list_leaving(self) -> list[str]:
+        """Return the moved workflows that no longer run here after `undo`."""
+        touched = self.state.list_touched()
+        return [file for file in self.files if file in touched and self._get_undone_mode(file) == "off"]
+
+    def _get_undone_mode(self, file: str) -> str:
+        """A workflow that ran on both sides before the move does not do so again."""
+        only_here = [("run", "disabled"), *([("run", "active")] if self.state.forge_states.is_turned_off else [])]
+        return "run" if self._get_previous(file) in only_here else "off"
 
     def _list_overdue(self) -> list[str]:
         """Return the workflows that Gitea would start at once, because the next time of a disabled one stands still."""
@@ -228,9 +247,7 @@ class Handover:
         """Return the workflows to the forge, and return notes for the user."""
         state, before, notes = self.state, await self._fetch_refs(), self._describe_earlier_attempt()
         previous = {file: self._get_previous(file) for file in self.files}
-        # A workflow that ran on both sides before the move does not do so again.
-        only_here = [("run", "disabled"), *([("run", "active")] if state.forge_states.is_turned_off else [])]
-        modes = {file: "run" if item in only_here else "off" for file, item in previous.items()}
+        modes = {file: self._get_undone_mode(file) for file in self.files}
         self._require_pollers_online(modes)
         await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
         await self.sync.sync(state.workflows.subscription, is_leader=False)
@@ -238,6 +255,7 @@ class Handover:
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         if set(self.files) & set(state.list_touched()):  # the end of shadow runs starts nothing on the forge
             await self._wait_for_pollers()
+        await cancel_waiting_runs(self._peer, self.waiting)  # an approval would deploy them after the forge's runs
         await self._reset_schedules()  # a scheduled time may have passed
         if self._revokes_write():
             await self._set_default_permissions("")

@@ -26,7 +26,7 @@ from coterie.forge.migration.plan import (
     list_staying,
 )
 from coterie.forge.migration.state import MigrationState, fetch_state, require_api
-from coterie.forge.migration.unfinished_runs import describe_runs_here, describe_runs_on_forge
+from coterie.forge.migration.unfinished_runs import describe_runs_here, describe_runs_on_forge, find_waiting_runs
 from coterie.forge.people.permissions import find_command_obstacles
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import OTHERS, get_file_name, write_modes
@@ -74,6 +74,8 @@ class MigrationService:
             chosen = choose_workflows(state, step, list(map(get_file_name, files)))
             staying = () if files else list_staying(state)
             handover = Handover(sync, state, chosen, staying, importer.lacks_write_default and bool(chosen))
+            if step == "undo":
+                handover = replace(handover, waiting=find_waiting_runs(sync.replica, state, handover.list_leaving()))
             changes = handover.describe_undo() if step == "undo" else handover.describe_move() if step == "move" else []
             if confirmed is not None and confirmed != (*chosen, *changes):
                 raise TryLater("the plan has changed since it was confirmed", "run the same command again")
@@ -88,7 +90,7 @@ class MigrationService:
             if step == "move":
                 notes += await describe_runs_on_forge(state, chosen)
             elif step == "undo":
-                notes += describe_runs_here(sync.replica, state, chosen)
+                notes += describe_runs_here(sync.replica, state, chosen, handover.waiting if is_dry_run else ())
             else:
                 notes += list_shadow_warnings(state)
             notes += list_handover_problems(added.peer, repository)
@@ -101,7 +103,7 @@ class MigrationService:
                     )
                     for file, item in state.assessments.items()
                 ),
-                secrets=self._list_missing_secrets(state, handover.files if files else ()),
+                secrets=self._list_missing_secrets(state, chosen if files or (step == "move" and is_dry_run) else ()),
                 checks=tuple(
                     RequiredCheckView(check.name, check.branch, (*state.find_providers(check),), bool(check.app_id))
                     for check in state.rules or ()

@@ -1,12 +1,16 @@
-"""Names the runs that outlive a handover. The two sides share no concurrency groups, so nothing orders them."""
+"""Finds the runs that outlive a handover. The two sides share no concurrency groups, so nothing orders them."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from coterie.cluster.views import RUN_CHARS_SHOWN
 from coterie.forge.migration.state import MigrationState
 from coterie.forge.repositories.workflow_modes import get_file_name
+from coterie.peer.peer import Peer
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import get_gate, has_unevaluated_condition
+from coterie_protocols.scheduling.run import Run
 
 _UNFINISHED: Final = frozenset({"requested", "pending", "queued", "waiting", "in_progress"})
 _RISK: Final = "which could deploy an older commit after a newer one; let them finish, or cancel them"
@@ -22,16 +26,48 @@ async def describe_runs_on_forge(state: MigrationState, files: Sequence[str]) ->
     return [f"the forge has unfinished runs of {', '.join(sorted(busy))}, {_RISK} there"] if busy else []
 
 
-def describe_runs_here(replica: Replica, state: MigrationState, files: Sequence[str]) -> list[str]:
-    """Return a note for each of `files` that the coterie is still running, except for pull requests and trials."""
+def describe_runs_here(
+    replica: Replica, state: MigrationState, files: Sequence[str], cancelled: Collection[RunId] = ()
+) -> list[str]:
+    """Return a note for each of `files` that the coterie is still running, apart from the `cancelled` runs."""
     commands: dict[str, list[str]] = {}
-    for run in replica.runs.unfinished:
-        origin, provenance = run.origin, replica.coterie.repositories.get_provenance(run)
-        is_own = provenance is not None and provenance.repository_id == state.repository.id
-        if origin and is_own and not origin.is_trial and not origin.event.startswith("pull_request"):
-            commands.setdefault(get_file_name(origin.file[1]), []).append(f"coterie cancel {run.id[:RUN_CHARS_SHOWN]}")
+    for file, run in _iter_unfinished(replica, state):
+        if run.id not in cancelled:
+            commands.setdefault(file, []).append(f"coterie cancel {run.id[:RUN_CHARS_SHOWN]}")
     return [
         f"the coterie has unfinished runs of {file}, {_RISK}: {'; '.join(commands[file])}"
         for file in files
         if file in commands
     ]
+
+
+def find_waiting_runs(replica: Replica, state: MigrationState, files: Collection[str]) -> dict[RunId, str]:
+    """Return the runs of `files` that wait for approval, each with its file."""
+    unfinished = _iter_unfinished(replica, state)
+    return {run.id: file for file, run in unfinished if file in files and _waits_for_approval(replica, run)}
+
+
+async def cancel_waiting_runs(peer: Peer, runs: Iterable[RunId]) -> None:
+    """Cancel those of `runs` that nobody has approved in the meantime. May raise UserError."""
+    for id_ in runs:
+        for _ in range(2):  # a job with `if: always()` survives the first cancellation
+            if (run := peer.replica.runs.get(id_)) and _waits_for_approval(peer.replica, run):
+                await peer.cancel(id_, "the workflow has moved back to the forge")
+
+
+def _waits_for_approval(replica: Replica, run: Run) -> bool:
+    """Return whether a run has reached an approval, even if that waits for its concurrency group or its `if`."""
+    gates = (replica.runs.get_task(run, spec.id) for spec in run.specs.values() if get_gate(spec))
+    return any(
+        gate.ready or (gate.status is None and gate.state.phase == "claimed" and has_unevaluated_condition(gate))
+        for gate in gates
+    )
+
+
+def _iter_unfinished(replica: Replica, state: MigrationState) -> Iterator[tuple[str, Run]]:
+    """Yield the repository's unfinished runs with their files, except for pull requests and trials."""
+    for run in replica.runs.unfinished:
+        origin, provenance = run.origin, replica.coterie.repositories.get_provenance(run)
+        is_own = provenance is not None and provenance.repository_id == state.repository.id
+        if origin and is_own and not origin.is_trial and not origin.event.startswith("pull_request"):
+            yield get_file_name(origin.file[1]), run
