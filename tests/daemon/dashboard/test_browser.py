@@ -3,12 +3,14 @@
 import threading
 from collections.abc import Callable, Generator
 from dataclasses import replace
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
+from coterie.cluster.triggers.views import TriggerServices
 from support.browser import Browser
 from support.dashboard_harness import DashboardClient, serve_dashboard
 from support.fake_daemon import PEER, RUN, FakeDaemon, make_job_view, make_run_view
@@ -82,6 +84,20 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
     assert "other members are draining: beta" in health
     for page in (now, machines, health):
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
+
+
+def test_the_health_page_shows_the_outage_of_a_repository(
+    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    services = partial(TriggerServices, find_outages=lambda: {"forge.test/acme/app": "Bad credentials"})
+    monkeypatch.setattr("support.executions_harness.TriggerServices", services)
+    script = """
+        await page.waitForFunction(() => !location.hash);
+        await page.goto(new URL("/health", page.url()).href);
+        return page.locator(".checks li", { hasText: "Bad credentials" }).innerText();
+    """
+    with serve_dashboard(FakeDaemon(), tmp_path) as address:
+        assert "forge.test/acme/app: Bad credentials" in chromium.visit(address(), script)
 
 
 @pytest.mark.parametrize(("roles", "actions"), [(("observe",), []), (("submit",), ["Rerun"])])

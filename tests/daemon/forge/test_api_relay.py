@@ -23,6 +23,7 @@ from support.relay_harness import TOKEN, open_relayed_job
 
 HOST = parse_host("https://forge.test", {})
 CREDENTIAL = "credential-of-the-daemon"
+RATE_LIMIT = {f"x-ratelimit-{name}": "7" for name in ("limit", "remaining", "reset", "resource", "used")}
 
 
 @asynccontextmanager
@@ -38,6 +39,7 @@ async def open_job(tmp_path, permissions, url=f"{HOST.web}/acme/app", document=(
         body = {"protected": request.url.path.endswith("/main"), "commit": {"sha": "b", "parents": [{"sha": "a"}]}}
         body.update(document)
         headers = {"link": f'<{HOST.api}/repositories/1/issues?page=2>; rel="next"', "set-cookie": "session=1"}
+        headers |= RATE_LIMIT
         if request.method == "GET" and (path := request.url.path.partition("/acme/app")[2]) in answers:
             body, headers = answers[path], {}
         return httpx.Response(200, headers=headers, stream=httpx.ByteStream(json.dumps(body).encode()))
@@ -56,6 +58,7 @@ async def test_a_route_needs_its_permission(tmp_path):
     assert request.headers["authorization"] == f"Bearer {CREDENTIAL}"
     assert "sudo" not in request.headers
     assert "set-cookie" not in comment.headers
+    assert RATE_LIMIT.items() <= dict(comment.headers).items()
     assert comment.links["next"]["url"].startswith(job.env["GITHUB_API_URL"])
     assert (release.status_code, "`contents: write`" in release.json()["message"]) == (403, True)
 

@@ -250,6 +250,31 @@ async def test_pushes_of_githubs_own_jobs_start_nothing_and_hide_nothing(
     assert "permissions" not in plan.payload["repository"]
 
 
+async def test_an_app_that_pushes_is_a_sender_of_the_type_bot(harness: RepositoryHarness, github) -> None:  # noqa: F811
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    github.state.push("acme/app", {CI: f"on: push\n{JOBS}"}, pusher="renovate[bot]")
+    await harness.poll()
+    [plan] = harness.list_plans()
+    assert (plan.payload["sender"]["login"], plan.payload["sender"]["type"]) == ("renovate[bot]", "Bot")
+
+
+async def test_anonymous_polling_is_an_outage_until_there_is_a_token(tmp_path: Path, github, monkeypatch) -> None:  # noqa: F811
+    environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
+    monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
+    github.state.repos["acme/app"].private = False
+    member = RepositoryHarness(tmp_path, environment)
+    async with member.start():
+        await member.service.add(f"{github.url}/acme/app", "", "", None)
+        github.get_quota("").remaining = 0
+        await member.poll()
+        [outage] = find_outages(member.peer).values()
+        assert "rate limit" in outage
+        monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "token")
+        monkeypatch.setattr("coterie.forge.clients.LOGIN_CHECK_S", 0.0)
+        await member.poll()
+        assert find_outages(member.peer) == {}
+
+
 async def test_githubs_merge_commit_counts_after_the_base_has_moved(
     harness: RepositoryHarness,  # noqa: F811
     github: FakeForge,  # noqa: F811

@@ -19,6 +19,7 @@ from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_mess
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.server import RelayServer
 from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.tokens import Token
 from coterie.runner.plans import RunPlanCache
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.system.wall_clock import unix_ms
@@ -45,9 +46,12 @@ REPOSITORY = Repository("id", "forge.test/acme/app", "added", "github", "acme/ap
 
 
 async def request_token(
-    tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, token="", **facts
+    tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, token="", own=None, **facts
 ):
-    """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed."""
+    """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed.
+
+    `token` is the job's, and `own` is the relay's personal token.
+    """
     files = {"ci.yml": WORKFLOW.replace("pages: write", "pages: write, administration: write")}  # the parser rejects it
     submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, RunMetadata(actor="bot"), files)
     history, blobs = EventBuilder(), BlobStore(tmp_path / "blobs", 10_000_000)
@@ -71,7 +75,7 @@ async def request_token(
 
     async def find_access(_):
         host = parse_host("https://forge.test", {})
-        return RepositoryAccess(REPOSITORY, f"{host.web}/acme/app.git", tmp_path, host, None, is_enabled)
+        return RepositoryAccess(REPOSITORY, f"{host.web}/acme/app.git", tmp_path, host, own, is_enabled)
 
     peer, blob_fetcher = harness.peer_harness.peer, harness.peer_harness.blob_fetcher
     server = RelayServer(peer, RunPlanCache(harness.blobs), blob_fetcher, find_access, tmp_path / "relay", app)
@@ -124,6 +128,18 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
     app = AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms)
     reply = await request_token(tmp_path / "dependabot", app=app, untrusted="dependabot")
     assert (reply.token, reply.permissions["contents"]) == ("", "write"), "GitHub could not limit it to some branches"
+
+
+@pytest.mark.parametrize(("scope", "credential"), [("checks", "personal"), ("contents", "ghs_1")])
+async def test_an_app_with_only_checks_leaves_jobs_to_the_personal_token(tmp_path, monkeypatch, scope, credential):
+    document = {"id": 7, "permissions": {scope: "write"}, "token": "ghs_1", "expires_at": "2100-01-01T00:00:00Z"}
+    transport = httpx.MockTransport(lambda _: httpx.Response(200, json=document))
+    monkeypatch.setattr("coterie.forge.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
+    connection = Mock(return_value=Mock(serve=AsyncMock()))
+    monkeypatch.setattr("coterie.forge.relay.server.RelayConnection", connection)
+    app = AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms)
+    await request_token(tmp_path, app=app, token="of-the-job", own=Token("personal", "GH_TOKEN"))
+    assert connection.call_args.args[0].grant.credential.value == credential
 
 
 async def test_the_pushes_of_a_job_go_through_the_loop_guard_of_its_run(tmp_path, monkeypatch):
