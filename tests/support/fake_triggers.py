@@ -143,6 +143,7 @@ class FakeTriggers:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name
         view = self.directories[location] = replace(APP, directory=location, repository=name, branches=(), mode="added")
+        self.comment_commands = comment_commands
         return view
 
     async def remove(self, name: str, *, is_local: bool) -> None:

@@ -166,6 +166,12 @@ def test_adds_the_origin_of_the_current_clone_and_removes_it(
     assert [cli("repository", "remove", "hub").code for _ in range(2)] == [0, 5]
 
 
+def test_comment_commands_change_only_on_request(cli: Cli, triggers: FakeTriggers) -> None:
+    for options, expected in ((["--comment-commands"], True), (["--no-comment-commands"], False), ([], None)):
+        assert cli("repository", "add", "https://git.example.org/acme/hub", *options).code == 0
+        assert triggers.comment_commands is expected
+
+
 def test_watches_and_unwatches_a_git_directory(cli: Cli, triggers: FakeTriggers) -> None:
     result = cli("repository", "watch", "/srv/hub.git", "--branch", "main", "--branch", "v*", "--name", "acme/hub")
     assert (result.code, result.out) == (0, "acme/hub\n")
