@@ -42,6 +42,8 @@ async def test_a_push_arrives_and_is_recorded_as_the_jobs(tmp_path, bare, scheme
         ("git push origin $(seq -f HEAD:refs/heads/b%g 101)", "at most 100 refs in one push"),
         ("git push origin :main", "cannot delete the default branch"),
         (f"{COMMIT} && git push origin HEAD:refs/replace/$(git rev-parse HEAD~)", "only branches, tags and notes"),
+        ("git push origin HEAD:refs/heads/refs/pull/1/head", "name starts with refs/"),
+        ("git push origin HEAD:refs/tags/refs/heads/main", "name starts with refs/"),
     ],
 )
 async def test_a_forbidden_push_changes_nothing(tmp_path, bare, script, message):

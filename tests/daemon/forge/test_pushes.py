@@ -27,6 +27,13 @@ async def get_refs(work: WorkTree) -> Refs:
     return await read_refs(await open_repository(work.directory))
 
 
+def test_a_ref_that_can_receive_the_head_of_a_pull_request_starts_nothing() -> None:
+    ordinary = ["refs/heads/pull/1/head", "refs/heads/x/refs/pull/1/head"]
+    new = dict.fromkeys(["refs/heads/refs/pull/1/head", "refs/tags/refs/pull/2/head", *ordinary], "a" * 40)
+    assert list(iter_changed_refs({}, new)) == ordinary
+    assert list(iter_changed_refs(dict.fromkeys(new, "b" * 40), new)) == ordinary
+
+
 async def test_a_push_lists_its_commits_and_changed_paths(work: WorkTree) -> None:
     old = await get_refs(work)
     work.commit({"a": "2", "b": "1"}, "second\n\nwith a body")

@@ -24,6 +24,8 @@ from coterie_protocols.errors import UserError
 
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
 _WRITABLE: Final = (BRANCH, TAG, "refs/notes/")
+_SHADOWING: Final = (f"{BRANCH}refs/", f"{TAG}refs/")
+"""Git matches these when anyone pushes to the full name that they contain, as Gitea does for a fork's pull request."""
 
 log = structlog.get_logger(__name__)
 
@@ -118,6 +120,11 @@ class RefRules:
         """
         if not update.ref.startswith(_WRITABLE) or not is_valid_ref(update.ref):
             raise RelayError("the job's token can change only branches, tags and notes")
+        if update.new and update.ref.startswith(_SHADOWING):
+            raise RelayError(
+                "the job's token cannot push a branch or tag whose name starts with refs/, because it could receive "
+                "the pushes to another ref; choose another name"
+            )
         authorize_dependabot_ref(self.grant, update.ref)
         if self.grant.host is None:
             return
