@@ -265,7 +265,8 @@ async def test_an_http_error_withdraws_a_record_only_if_it_is_a_rejection(
     assert job.withdrawn == (job.pushes if is_withdrawn else [])
 
 
-async def test_the_record_of_a_slow_push_is_renewed(local, autojump_clock):
+async def test_the_record_of_a_slow_push_is_renewed(local, mock_clock):
+    mock_clock.autojump_threshold = 0  # only now, because a jump would time out the fixture's git commands
     [view], records = local.service.list_repositories(), job_pushes.OpenRecords()
     recorder = PushRecorder(local.peer, view.id)
     await recorder.record(RefUpdate(MAIN, "a" * 40, "b" * 40))
