@@ -77,6 +77,15 @@ def test_the_readme_lists_every_page_once():
     assert sorted(listed) == sorted(page.name for page in (ROOT / "docs").glob("*.md"))
 
 
+def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_github_is_untested():
+    section = (ROOT / "README.md").read_text().partition("## Quick start\n")[2].partition("\n## ")[0]
+    path, move, _ = section.partition("coterie repository migrate --move")
+    commands = re.findall(r"(?:^    |&& |`)(?:coterie|gh|git) ", path + move, re.MULTILINE)
+    assert move
+    assert len(commands) <= 5
+    assert re.search(r"GitHub\s+itself\s+is\s+\[?untested", section)
+
+
 def test_each_promise_of_the_security_page_has_its_test():
     promised = re.findall(r"`(test_\w+)`", (ROOT / "docs/security.md").read_text())
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))

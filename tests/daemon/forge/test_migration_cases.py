@@ -319,3 +319,10 @@ async def test_an_offline_member_prevents_an_undo_before_anything_stops(world: W
 async def test_a_shadow_run_that_has_to_fail_is_explained(world: World) -> None:
     push_workflows(world, stamp="on: release\njobs: {a: {runs-on: nowhere, steps: [{run: git push}]}}")
     assert "shadow runs of stamp.yml" in " ".join((await world.migrate("shadow", "stamp.yml")).notes)
+
+
+async def test_a_deployment_to_pages_stays(world: World) -> None:
+    job = "{runs-on: nowhere, steps: [{uses: actions/deploy-pages@v4}]}"
+    push_workflows(world, pages=f"on: push\npermissions: {{pages: write, id-token: write}}\njobs: {{a: {job}}}")
+    obstacles = {item.file: item.obstacles for item in (await world.migrate("plan")).workflows}
+    assert obstacles["pages.yml"] == ("it deploys to GitHub Pages",)

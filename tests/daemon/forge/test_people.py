@@ -3,15 +3,22 @@
 from collections.abc import AsyncGenerator, Generator
 from dataclasses import dataclass, replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
+import httpx
 import pytest
 
+from coterie.app.web_server import build_web_server
 from coterie.cli.render.formatting import format_cancellation
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.views import EnvironmentView, RunView
+from coterie.dashboard.web.routes import Backend
+from coterie.dashboard.web.sessions import PersonSessions
 from coterie.forge.people.command_syntax import parse_command
 from coterie.forge.people.comments import AGE_MS_MAX
+from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
@@ -198,6 +205,30 @@ async def test_comments_cancel_and_rerun_once(world: World) -> None:
     assert (rerun.rerun_of, rerun.person.login, rerun.status) == (first.run, "bob", "queued")
 
 
+async def test_a_comment_reruns_the_failed_jobs_or_all_if_none_failed(world: World) -> None:
+    node = world.harness.node
+    good = "good: {runs-on: ubuntu-latest, steps: [{run: 'echo attempt $GITHUB_RUN_ATTEMPT'}]}"
+    flaky = "flaky: {runs-on: ubuntu-latest, steps: [{run: 'test $GITHUB_RUN_ATTEMPT != 1'}]}"
+    jobs = {CI: f"{good}, {flaky}", f"{WORKFLOWS_DIR}/lint.yml": good}
+    open_pull_request(world.github, {path: f"on: pull_request\njobs: {{{text}}}" for path, text in jobs.items()})
+    await world.harness.poll()
+    lint, ci = sorted(world.list_runs(), key=lambda run: len(run.jobs))
+    await node.wait_for_status(lint.run, "success")
+    await node.wait_for_status(ci.run, "failure")
+
+    assert await world.comment("/coterie rerun") == "+1"
+    [second] = [run for run in world.list_runs() if run.rerun_of]
+    assert second.rerun_of == ci.run
+    await node.wait_for_status(second.run, "success")
+    assert b"attempt 1" in await node.read_log(second.run, "good")
+
+    assert await world.comment("/coterie rerun") == "+1"
+    reruns = {run.rerun_of: run.run for run in world.list_runs() if run.rerun_of}
+    assert reruns.keys() == {ci.run, second.run, lint.run}
+    await node.wait_for_status(reruns[second.run], "success")
+    assert b"attempt 3" in await node.read_log(reruns[second.run], "good")
+
+
 async def test_edited_old_and_partial_comments_and_bots_do_nothing(world: World) -> None:
     open_pull_request(world.github, {"b": "1"})
     await world.harness.poll()
@@ -236,6 +267,28 @@ async def test_a_comment_approves_only_the_full_id_of_a_forks_current_head(world
     (plan,) = (plan for plan in world.harness.list_plans() if plan.git.provenance.is_fork)
     assert plan.payload["pull_request"]["head"]["sha"] == head
     assert "bob approved" in [job.approval for run in world.list_runs() for job in run.jobs]
+
+
+async def test_only_a_signed_in_writer_approves_a_fork(world: World) -> None:
+    harness, node, url = world.harness, world.harness.node, "https://ci.example.org"
+    world.github.state.push("bob/app", {"a": "1"})
+    open_pull_request(world.github, {"b": "1"}, fork="bob/app")
+    await harness.poll()
+    [request] = world.list_runs()
+    links = RunLinks(harness.peer, node.peer_harness.key, url)
+    services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
+    config = RunLinksConfig(url=url, sign_in={"forge": world.github.url, "client_id": "client"})
+    app = build_web_server(config, Backend(harness.replica, *services, True)).build_app(AsyncMock())
+    sessions = PersonSessions(harness.peer, links.key, url, world.get_person("ada").host, unix_ms)
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url=url, trust_env=False) as browser:
+        for login, status in (("stranger", 404), ("reader", 403), ("ada", 200)):
+            headers = {"origin": url, "cookie": f"__Host-coterie-session={sessions.issue(world.get_person(login))}"}
+            response = await browser.post(f"/v1/workflows/{request.run}/approval", json={}, headers=headers)
+            assert response.status_code == status, response.text
+            assert ("write access" in response.text) == (login == "reader")
+            await harness.poll()
+            assert any(plan.git.provenance.is_fork for plan in harness.list_plans()) == (login == "ada")
+    assert node.service.run(request.run).jobs[0].approval == "ada approved"
 
 
 @pytest.mark.parametrize("is_batched", [True, False])

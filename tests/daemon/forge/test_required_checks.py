@@ -1,0 +1,58 @@
+"""Tests what a required check shows after a run whose jobs really ran, or could not."""
+
+from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.forge.migration.service import MigrationService
+from coterie.forge.reporting.commit_runs import find_commit
+from coterie.forge.reporting.wanted import compute_wanted
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.results import NO_MACHINE
+from daemon.forge.test_added_on_github import CI, open_pull_request
+from daemon.forge.test_people import World
+from daemon.forge.test_people import github as github
+from daemon.forge.test_people import world as world
+from support.repository_harness import WORKFLOWS_DIR
+
+WORKFLOW = """
+on: pull_request
+jobs:
+  windows: {runs-on: windows-latest, steps: [{run: 'true'}]}
+  package: {needs: windows, runs-on: ubuntu-latest, steps: [{run: 'true'}]}
+  all-green: {needs: package, if: always(), runs-on: ubuntu-latest, steps: [{run: 'true'}]}
+  lint: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}
+"""
+
+
+async def test_a_job_that_depends_on_one_that_could_not_run_is_never_green(world: World) -> None:
+    node, replica = world.harness.node, world.harness.replica
+    open_pull_request(world.github, {CI: WORKFLOW})
+    await world.harness.poll()
+    [run] = replica.runs.all
+    await node.wait_for_status(run.id, "success")
+    commit = find_commit(run, replica.runs, replica.coterie.repositories)
+    reports = {item.job.job: item.as_required() for item in compute_wanted(commit, replica, node.service).reports}
+    assert reports.pop("lint").state == "success"
+    dependent = ("error", f"a job that it depends on was not run: {NO_MACHINE}")
+    assert {job: (item.state, item.description.partition(";")[0]) for job, item in reports.items()} == {
+        "windows": ("error", f"not run: {NO_MACHINE}"),
+        "package": dependent,
+        "all-green": dependent,
+    }
+
+
+async def test_a_moved_workflow_names_a_called_job_after_its_caller(world: World) -> None:
+    harness, node, replica = world.harness, world.harness.node, world.harness.replica
+    caller = "on: pull_request\njobs: {call: {name: Checks, uses: ./.github/workflows/called.yml}}"
+    called = "on: workflow_call\njobs: {unit: {name: Unit, runs-on: ubuntu-latest, steps: [{run: 'true'}]}}"
+    world.github.state.push("acme/app", {CI: caller, f"{WORKFLOWS_DIR}/called.yml": called})
+    store = SharedStore(replica, node.peer_harness.key)
+    sharing = SharedValueService(harness.peer, store, node.service.values, unix_ms)
+    migration = MigrationService(harness.service.commands, sharing, harness.service.auditor)
+    await migration.migrate(f"{world.github.url}/acme/app", "", "move", ("ci.yml",), is_dry_run=False)
+    open_pull_request(world.github, {"b": "1"})
+    await harness.poll()
+    [run] = [run for run in replica.runs.all if run.origin.event == "pull_request"]
+    await node.wait_for_status(run.id, "success")
+    commit = find_commit(run, replica.runs, replica.coterie.repositories)
+    states = {item.context: item.state for item in compute_wanted(commit, replica, node.service).reports}
+    assert states["Checks / Unit"] == "success"
