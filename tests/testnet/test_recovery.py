@@ -125,6 +125,14 @@ def test_recovery_key_promotes_the_only_remaining_machine(saved: Path, open_shel
     assert laptop.client.status()["members"] == 1
 
 
+def rejoin_after_removal(removed: Shell, admin: Shell) -> None:
+    """Follow the hints of a machine whose daemon has verified its removal."""
+    notice = until(lambda: removed.run("coterie status"), lambda output: output.code == 4, START_S_MAX)
+    joined = removed.follow([notice.find("coterie down"), notice.find("coterie join")], TOKEN=invite(admin))
+    removed.follow(joined.find("coterie up"))
+    admin.wait_for_connections(1)
+
+
 def test_founder_that_was_removed_with_the_recovery_key_rejoins_when_it_is_found(
     saved: Path, open_shell: OpenShell
 ) -> None:
@@ -132,6 +140,20 @@ def test_founder_that_was_removed_with_the_recovery_key_rejoins_when_it_is_found
     procedure = ask_for_help(laptop).get_procedure("With a recovery KEY and no other machine")
     open_shell("laptop").follow(procedure, KEY=(saved / "key").read_text())
     assert_recovered(laptop)
+    founder.env["COTERIE_BOOTSTRAP"] = ",".join(laptop.client.status()["addresses"])
+    founder.start()
+    rejoin_after_removal(founder, laptop)
+
+
+def test_founder_that_cannot_verify_its_removal_by_a_promoted_member_rejoins(
+    saved: Path, open_shell: OpenShell
+) -> None:
+    laptop, founder = open_shell("laptop"), open_shell("founder")
+    procedure = ask_for_help(laptop).get_procedure("With a recovery KEY and no other machine")
+    (removal,) = (line for line in procedure if line.startswith("coterie peer remove"))
+    open_shell("laptop").follow([line for line in procedure if line != removal], KEY=(saved / "key").read_text())
+    until(laptop.client.status, lambda status: "admin" in status["roles"], START_S_MAX)
+    laptop.follow(removal)
     founder.env["COTERIE_BOOTSTRAP"] = ",".join(laptop.client.status()["addresses"])
     founder.start()
     status = until(lambda: founder.follow("coterie status"), lambda output: "removed this" in output.text, START_S_MAX)
@@ -181,10 +203,7 @@ def test_lost_voter_is_replaced_and_removed_and_rejoins_when_it_is_found(founder
     founder.follow(guide.get_procedure("To remove"))
 
     laptop.start()
-    notice = until(lambda: laptop.run("coterie status"), lambda output: output.code == 4, START_S_MAX)
-    joined = laptop.follow([notice.find("coterie down"), notice.find("coterie join")], TOKEN=invite(founder))
-    laptop.follow(joined.find("coterie up"))
-    founder.wait_for_connections(1)
+    rejoin_after_removal(laptop, founder)
 
 
 def test_corrupt_database_is_refilled_by_the_other_member(founder: Shell, open_shell: OpenShell) -> None:
