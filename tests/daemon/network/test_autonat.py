@@ -11,7 +11,7 @@ from libp2p.peer.id import ID
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
-from contracts.relay_helpers import UNDIALABLE_SETTINGS, reserve, speed_up_relaying
+from contracts.relay_helpers import UNDIALABLE_SETTINGS, connect_to, speed_up_relaying
 from coterie.network.addresses import Multiaddr
 from coterie.network.messaging.framing import close_stream, open_stream, read_message, write_message
 from coterie.network.reachability import monitor
@@ -125,8 +125,11 @@ async def test_recheck_notices_a_forwarded_port_at_once(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(AutoNat, "request_dial_back", request)
     monkeypatch.setattr(monitor, "RECHECK_WAIT_S_MAX", DEADLINE_S)
+    # A newly observed address would cause a probe of its own.
+    monkeypatch.setattr(monitor.ReachabilityMonitor, "_get_probe_addresses", lambda _: ("/ip4/127.0.0.1/tcp/9",))
     async with open_libp2p_node(1) as helper, open_libp2p_node(2, UNDIALABLE_SETTINGS) as node:
-        await reserve(node, helper)
+        await connect_to(node, helper)
+        await poll_until(lambda: node.libp2p.report().nat.reachable == "no")
         reached = "/ip4/127.0.0.1/tcp/9"
         monkeypatch.setattr(monitor, "RECHECK_INTERVAL_S_MIN", inf)
         await node.libp2p.recheck_reachability()
