@@ -133,7 +133,7 @@ class ReleaseForge:
 
     def _comment(self, call: RouteCall) -> Reply:
         self.comments.append(call.body["body"])
-        return make_json_reply({"html_url": ""}, 201)
+        return make_json_reply(self.forge.description.fill_required("issue-comment", call.body), 201)
 
     def _label(self, call: RouteCall) -> Reply:
         if call.request.method == "DELETE":
