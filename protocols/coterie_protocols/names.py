@@ -37,6 +37,9 @@ Peers with a container engine offer it.
 """
 RELEASE_LABEL: Final = "coterie-0.3"
 """The label of tasks that older releases would execute incorrectly. Every newer member offers it implicitly."""
+EXPANSION_LABEL: Final = "coterie-0.4"
+"""The label of placeholders whose replacements release 0.3.0 would write without RELEASE_LABEL. It is implicit too."""
+IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL})
 CALL_SEPARATOR: Final = " / "
 """Joins the ID of a calling job to the IDs and keys of the jobs that it calls."""
 RUN_CHARS_SHOWN: Final = 12

@@ -20,7 +20,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.debugging.paused_jobs import PausedJobs
 from coterie.cluster.debugging.tunnels import SHELL_SERVICE, ShellTunnels
-from coterie.cluster.diagnosis.authority import name_requesters
+from coterie.cluster.diagnosis.authority import name_requesters, read_trigger
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
@@ -183,8 +183,9 @@ def build_services(
         paused_jobs.create_debugger,
         job_api,
         IdentityIssuer(RelayTokenIssuer(relay, network.streams), signer, network.streams),
-        lambda task: name_requesters(peer.replica, task.run),
+        lambda task: name_requesters(peer.replica, task.run, read_trigger(components.blobs, task.plan, task.event)),
         ResultFinder(peer.replica, blob_fetcher, unix_ms).open,
+        peer.replica.members.get_name,
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)

@@ -226,7 +226,7 @@ class DaemonService:
         """Return up to `limit` runs, newest first."""
         runs = self._replica.runs.workflow_runs
         runs = sorted(runs, key=_get_submitted_ms, reverse=True)[:limit]
-        return tuple(self._build_view(run) for run in runs)
+        return tuple(build_run_view(self._replica, run, self.peer.steps, trio.current_time()) for run in runs)
 
     def run(self, prefix: str) -> RunView:
         """Return a run. May raise NotFound."""
@@ -272,7 +272,7 @@ class DaemonService:
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _build_view(self, run: Run) -> RunView:
-        return build_run_view(self._replica, run, self.peer.steps, trio.current_time())
+        return build_run_view(self._replica, run, self.peer.steps, trio.current_time(), self.blobs)
 
     def _find_run(self, prefix: str) -> Run:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:

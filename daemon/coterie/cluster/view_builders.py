@@ -11,7 +11,12 @@ from coterie.cluster.diagnosis.approvers import (
     name_approver,
     select_remaining_approvers,
 )
-from coterie.cluster.diagnosis.authority import explain_authority, list_authority_warnings, name_initiators
+from coterie.cluster.diagnosis.authority import (
+    explain_authority,
+    list_authority_warnings,
+    name_initiators,
+    read_trigger,
+)
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
@@ -22,6 +27,7 @@ from coterie.cluster.runs.reuse import describe_reuse
 from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, ClockView, JobStatus, JobView, PersonView, RunView
 from coterie.formats.short_names import match_named_jobs
 from coterie.peer.fork_requests import find_rerun_refusal
+from coterie.ports.blobs import Blobs
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.event import Header
@@ -44,13 +50,17 @@ _HIDDEN_ROLES: Final = ("open", "lock")
 """The tasks of a call that are not jobs. The calling job reports their failures and delays."""
 
 
-def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0) -> RunView:
+def build_run_view(
+    replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0, blobs: Blobs | None = None
+) -> RunView:
     """Build the view of a submitted run.
 
     `steps` maps the claim of each locally running task to its current step. `now` is in monotonic seconds.
+    With `blobs`, the authority includes what only the plan says. Lists omit that, so that they read no plans.
     """
     submission = run.submission
     assert submission is not None, "only submitted runs are shown"
+    trigger = None if blobs is None else read_trigger(blobs, submission.op.plan, submission.op.event)
     views = [replica.runs.get_task(run, task) for task in run.specs]
     if submission.op.placement == "run":
         jobs = _expand_single_task_run(_build_job_view(views[0], views[0].spec.id, replica, run, steps, now), views[0])
@@ -85,8 +95,11 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         finality=replica.finality.get_state(run),
         finality_note=explain_finality(replica, run),
         missing_voters=replica.finality.get_missing_voters(run),
-        warnings=(*map(str, find_artifact_conflicts(run, replica.runs)), *list_authority_warnings(replica, run)),
-        authority=explain_authority(replica, run),
+        warnings=(
+            *map(str, find_artifact_conflicts(run, replica.runs)),
+            *list_authority_warnings(replica, run, trigger),
+        ),
+        authority=explain_authority(replica, run, trigger),
         is_trial=run.origin is not None and run.origin.is_trial,
         is_debug=submission.op.is_debug,
         is_shadow=bool(provenance and provenance.is_shadow),

@@ -94,7 +94,7 @@ class ClaimResolver:
         self._require_running(run, task, now_ms)
         submission, _ = self.values.resolve(task, planned, {})
         _require_authority(get_planned_authority(submission))
-        attempt = JobAttempt.from_task(task)
+        attempt = JobAttempt.from_task(task, self.replica.members.get_name(task.submitter))
         evaluator = JobEvaluator(attempt, self.jobs)
         job_task = JobTask(task, WorkflowInstance(submission, RunValues(variables=submission.variables)), evaluator)
         workflow, job = job_task.workflow, job_task.find_own()

@@ -31,7 +31,7 @@ from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Statu
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.identity import SigningKey
+from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.policy import DeniedByPolicy, TaskFacts, find_policy_violation
 from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, split_outputs
@@ -62,6 +62,7 @@ class TaskServices:
     """Returns the names of the members that asked for a task's run."""
     find_earlier_results: Callable[[StartTask], EarlierResults | None] = lambda _: None
     """Returns None for a task that has nothing to do with the reuse of results."""
+    name_member: Callable[[PeerId], str] = str
 
 
 class LocalRunner:
@@ -97,7 +98,7 @@ class LocalRunner:
             observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
             source = self._get_source_path(task)
             request = RunExecutionRequest(
-                JobAttempt.from_task(task, self._services.name_requesters(task)),
+                self._describe_attempt(task),
                 workflow,
                 source,
                 store,
@@ -116,6 +117,10 @@ class LocalRunner:
                 return result
             result = replace(result, steps=self._store_records(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
+
+    def _describe_attempt(self, task: StartTask) -> JobAttempt:
+        services = self._services
+        return JobAttempt.from_task(task, services.name_member(task.submitter), services.name_requesters(task))
 
     async def _load_workflow(self, task: StartTask, plan: CachedPlan) -> WorkflowInstance:
         """Check the policy and return the workflow with the task's secrets and variables.
@@ -160,7 +165,7 @@ class LocalRunner:
         task = complete_task(task, workflow.submission, self._blobs)
         if task.role == "lock":
             return TaskResult("success")
-        request = replace(request, task=JobAttempt.from_task(task, request.task.requesters))
+        request = replace(request, task=self._describe_attempt(task))
         try:
             job_task = JobTask(task, workflow, JobEvaluator(request.task, self._jobs))
             result = job_task.evaluate()

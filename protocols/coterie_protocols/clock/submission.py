@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.names import RELEASE_LABEL, Cid, PeerId, Placement, RunId, UntrustedOrigin
+from coterie_protocols.names import IMPLICIT_LABELS, Cid, PeerId, Placement, RunId, UntrustedOrigin
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
@@ -83,7 +83,7 @@ class TaskSpec:
     @property
     def requested_labels(self) -> tuple[str, ...]:
         """The labels that the workflow asks for."""
-        return tuple(label for label in self.labels if label != RELEASE_LABEL)
+        return tuple(label for label in self.labels if label not in IMPLICIT_LABELS)
 
     @property
     def is_expandable(self) -> bool:

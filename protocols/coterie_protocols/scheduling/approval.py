@@ -33,6 +33,8 @@ NO_SELF_REVIEW: Final = PeerId("no-self-review")
 Like users and teams, it takes the place of a peer ID. Older releases thus pass it on, and accept nobody for it.
 """
 SELF_REVIEW_DENIED: Final = "the environment does not let anyone approve a deployment that they started"
+KEPT_EXPANSION: Final = "kept from the previous attempt"
+"""The reason of a placeholder's result that a rerun keeps. Any worker records it unasked, so it approves nothing."""
 _ENVIRONMENT: Final = "approval:"
 _APPROVER: Final = "approver:"
 
@@ -75,7 +77,10 @@ def is_initiator(approver: PeerId | Person | None, initiators: Collection[PeerId
 
 
 def is_fork_request(run: "Run") -> bool:
-    """Return whether a run is a poller's request to approve a fork's commit. Pollers ignore its reruns."""
+    """Return whether a run is a poller's request to approve a fork's commit. Pollers ignore its reruns.
+
+    Any submitter can imitate one, so this must never grant anything to the run's own jobs.
+    """
     return run.origin is not None and run.origin.trigger_key is not None and run.origin.file[1] == APPROVAL_FILE
 
 
@@ -107,7 +112,9 @@ def get_approval(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, 
     if gate_spec is None or gate is None:
         return None
     done = run.get_task_state(gate_spec.id, authority).done
-    return (gate, done) if done is not None and may_decide(run, gate, get_decider(done, authority)) else None
+    if done is None or done.op.reason == KEPT_EXPANSION:
+        return None
+    return (gate, done) if may_decide(run, gate, get_decider(done, authority)) else None
 
 
 def get_approver(run: "Run", task: str, authority: "Authority") -> PeerId | Person | None:

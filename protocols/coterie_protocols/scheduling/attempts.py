@@ -1,7 +1,7 @@
 """Describes an attempt at a task from the clock alone, so that any member can evaluate it as its holder does."""
 
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling.approval import get_approval, get_approver, get_gate
+from coterie_protocols.scheduling.approval import get_approval, get_approver, get_gate, is_fork_request
 from coterie_protocols.scheduling.requesters import get_person, list_all_initiators
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
@@ -34,7 +34,7 @@ def describe_attempt(state: State, run: Run, claim: ClaimRecord) -> StartTask:
         needs=run.get_need_results(spec, authority),
         ancestors=run.get_ancestor_results(spec, authority),
         run_attempt=get_run_attempt(run),
-        approved=() if approval is None else approval[0].environments,
+        approved=() if approval is None or is_fork_request(run) else approval[0].environments,
         gate=get_gate(spec) is not None,
         owners=tuple(dict.fromkeys((*state.get_owners(run), *list_requesters(op)))),
         fencing_token=None if grant is None else grant.position,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import RELEASE_LABEL
+from coterie_protocols.names import EXPANSION_LABEL, IMPLICIT_LABELS
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.resources import (
@@ -26,7 +26,7 @@ from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.scheduling.transfer_delays import compute_transfer_delay
 from coterie_protocols.scheduling.workers import LocalWorkers, Tags, accepts_tags, get_worker_tags, is_singleton_task
-from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, RUNNING, MemberUsage
+from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, PACKED_TREES_VERSION, RUNNING, MemberUsage
 
 
 @dataclass(slots=True)
@@ -232,11 +232,12 @@ class Candidates:
         Its peer id counts as a label, so that a job can target one machine. It also offers the resource labels that its
         capacity covers.
         """
-        if RELEASE_LABEL in labels and peer != self.me:
+        if not IMPLICIT_LABELS.isdisjoint(labels) and peer != self.me:
             announcement = self.presence.get_status(peer).announcement
-            if announcement is not None and announcement.version < FINALITY_VERSION:
+            version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
+            if announcement is not None and announcement.version < version_min:
                 return False
-        unlisted = labels - {peer.lower(), RELEASE_LABEL} - self.get_labels(peer)
+        unlisted = labels - {peer.lower(), *IMPLICIT_LABELS} - self.get_labels(peer)
         if not unlisted:
             return True
         machine = self.get_machine(peer)

@@ -24,10 +24,12 @@ def list_initiators(run: Run, state: State) -> tuple[PeerId | Person, ...]:
     op = run.submission.op
     if person := get_person(run, state):
         return (person,)
+    is_poller = is_authorized_poller(run.submission.header, state.authority)
     if op.rerun is None and (requesters := list_requesters(op)):
-        return requesters
+        is_relayed = is_poller and op.trigger_key is not None  # any submitter can name others
+        return requesters if is_relayed else tuple(dict.fromkeys((*requesters, run.submission.header.author)))
     provenance = op.facts.provenance if op.facts else None
-    is_fetched = provenance and provenance.is_fetched and is_authorized_poller(run.submission.header, state.authority)
+    is_fetched = provenance and provenance.is_fetched and is_poller
     is_relayed = op.rerun is None and op.trigger_key is not None and (is_fetched or op.event in _AUTOMATIC_EVENTS)
     return () if is_relayed else (run.submission.header.author,)
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import expand_with_dependents
-from coterie_protocols.scheduling.approval import get_gate, is_fork_request
+from coterie_protocols.scheduling.approval import KEPT_EXPANSION, get_gate, is_fork_request
 from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run import Run
@@ -58,9 +58,8 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
         needs_approval = any(map(get_gate, (placeholder, *created))) and not rerun_tasks.isdisjoint(replacements)
         if not needs_approval and rerun_tasks.isdisjoint(previous.get_needs(replacements[0])):
             combinations = reserve_tasks(run.submission.op, previous.get_combinations(task, state.authority))
-            reused[task] = replace(
-                to_task_result(done.op), combinations=build_rerun_specs(combinations, previous, rerun, state.authority)
-            )
+            combinations = build_rerun_specs(combinations, previous, rerun, state.authority)
+            reused[task] = replace(to_task_result(done.op), reason=KEPT_EXPANSION, combinations=combinations)
     for task in previous.specs:
         view = previous.get_view(task, state.authority)
         if task in rerun_tasks or view.status is None:
@@ -154,7 +153,9 @@ def _describe_work(op: Submit) -> tuple[object, ...]:
         (task.id, task.job, task.needs, task.role, task.conditional, task.continue_on_error, task.omitted)
         for task in op.tasks
     ]
-    return op.plan, op.source, op.placement, tasks
+    provenance = op.facts.provenance if op.facts else None  # it selects the shared secrets and the token
+    repository = None if provenance is None else (provenance.repository_id, provenance.is_fork)
+    return op.plan, op.source, op.placement, tasks, repository
 
 
 def to_task_result(op: Done) -> TaskResult:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import RULES_V3, Submit, TaskSpec
-from coterie_protocols.names import RELEASE_LABEL
+from coterie_protocols.names import EXPANSION_LABEL, RELEASE_LABEL
 from coterie_protocols.scheduling.approval import get_gate
 
 
@@ -25,13 +25,19 @@ def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...
     is_reserved = run.source is not None and all(RELEASE_LABEL in task.labels for task in run.tasks)
     if not is_reserved and (run.rules < RULES_V3 or not is_affected):
         return tuple(tasks)
-    return tuple(task if get_gate(task) else _add_label(task) for task in tasks)
+    reserves_placeholders = any(EXPANSION_LABEL in task.labels for task in run.tasks)
+    return tuple(task if get_gate(task) else _add_labels(task, reserves_placeholders) for task in tasks)
 
 
 def reserve_run(run: Submit) -> Submit:
-    """Reserve all tasks of a run, including those that replace its placeholders and those of its reruns."""
-    return replace(run, tasks=tuple(map(_add_label, run.tasks)))
+    """Reserve all tasks of a run, including those that replace its placeholders.
+
+    Release 0.3.0 does not know this kind of reservation, so it must not expand a placeholder.
+    """
+    return replace(run, tasks=tuple(_add_labels(task, reserves_placeholders=True) for task in run.tasks))
 
 
-def _add_label(task: TaskSpec) -> TaskSpec:
-    return task if RELEASE_LABEL in task.labels else replace(task, labels=(*task.labels, RELEASE_LABEL))
+def _add_labels(task: TaskSpec, reserves_placeholders: bool) -> TaskSpec:
+    is_placeholder = reserves_placeholders and task.is_expandable and not get_gate(task)
+    labels = (RELEASE_LABEL, EXPANSION_LABEL) if is_placeholder else (RELEASE_LABEL,)
+    return replace(task, labels=(*task.labels, *(label for label in labels if label not in task.labels)))

@@ -39,6 +39,7 @@ CACHE_WRITING_EVENTS: Final = frozenset(
 SHADOW_CONDITION: Final = "!'shadow run'"
 """The `if` of the jobs that a shadow run skips. It differs from a workflow's own `false` in every release."""
 SHADOW_REASON: Final = "a shadow run skips jobs that need a secret, an environment or write access, with dependents"
+REF_CHARS_SHOWN: Final = 100
 
 TokenAccess = Literal["read", "declared", "default"]
 """A token never writes, writes only as `permissions` declares, or also gets the repository's default permissions."""
@@ -49,9 +50,9 @@ class JobAuthority:
     """The most that the jobs of a run may do.
 
     `requester` is the member for which a poller submitted the run, if any. A job restores caches from `cache_scopes`
-    in order, and saves them in the first. `cache_access` applies unless the workflow has a `cache-mode`, which cannot
-    exceed `cache_access_max`. `denied` has the reason for each environment that the run cannot use, and `approvers` has
-    those that require approval.
+    in order, and saves them in the first. `cache_refs` names those scopes for users. `cache_access` applies unless the
+    workflow has a `cache-mode`, which cannot exceed `cache_access_max`. `denied` has the reason for each environment
+    that the run cannot use, and `approvers` has those that require approval.
     """
 
     origin: UntrustedOrigin = ""
@@ -61,6 +62,8 @@ class JobAuthority:
     requester: str = ""
     token: TokenAccess = "read"
     cache_scopes: tuple[str, ...] = ()
+    cache_refs: tuple[str, ...] = ()
+    has_private_caches: bool = False
     cache_access: CacheAccess = FULL_CACHE_ACCESS
     cache_access_max: CacheAccess = FULL_CACHE_ACCESS
     denied: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -123,6 +126,15 @@ class JobAuthority:
         }[self.token]
         return f"{'a debug run of ' if self.is_debug else ''}{source}; {secrets}; {token}"
 
+    def describe_caches(self, access: CacheAccess) -> str:
+        """Summarize the scopes that a job with this access uses, in one line."""
+        *others, last = names = [_name_cache_ref(ref) for ref in self.cache_refs]
+        sources = f"{', '.join(others)} and {last}" if others else last
+        restores = f"restores caches of {sources}" if "restore" in access else "restores no caches"
+        target = f"{names[0]}, only for this submitter" if self.has_private_caches else names[0]
+        saves = f"saves {'them ' if 'restore' in access else ''}for {target}" if "save" in access else "saves none"
+        return f"{restores}, and {saves}"
+
 
 def derive_authority(
     event: str,
@@ -162,6 +174,7 @@ def derive_authority(
     if git.is_shadow:
         denied |= dict.fromkeys({ALL, *rules, *environments} - {""}, "a shadow run cannot use environments")
     event_git = merge_git_metadata(event, payload, git)
+    cache_refs = _list_cache_refs(event, event_git, origin)
     cache_access_max = READ_CACHE_ACCESS if git.is_debug or git.repeats_fetch else FULL_CACHE_ACCESS
     return JobAuthority(
         origin=origin,
@@ -170,7 +183,9 @@ def derive_authority(
         is_shadow=git.is_shadow,
         requester=git.requester,
         token="read" if origin == "fork" or git.is_shadow or not is_fetched else "declared" if origin else "default",
-        cache_scopes=_list_cache_scopes(event, event_git, origin),
+        cache_scopes=_list_cache_scopes(event_git, cache_refs),
+        cache_refs=cache_refs,
+        has_private_caches=bool(git.cache_submitters),
         cache_access=READ_CACHE_ACCESS if _is_low_trust(event, event_git) else cache_access_max,
         cache_access_max=cache_access_max,
         denied=denied,
@@ -207,8 +222,8 @@ def is_protected(rule: "EnvironmentRules | None", provenance: Provenance | None)
 
 
 def format_debug_denial(environment: str) -> str:
-    subject = "a protected environment" if environment == ALL else f"the protected environment {environment}"
-    return f"a debug run cannot use {subject}"
+    subject = "an environment that" if environment == ALL else f"the environment {environment}, which"
+    return f"a debug run cannot use {subject} is protected or has rules"
 
 
 def _list_deployed_refs(event: str, git: RunMetadata) -> tuple[str, ...]:
@@ -244,11 +259,10 @@ def _format_unfetched(environment: str) -> str:
     )
 
 
-def _list_cache_scopes(event: str, git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
-    """Return the scopes of the run's ref, its base branch and the default branch.
+def _list_cache_refs(event: str, git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
+    """Return the run's ref, its base branch and the default branch, as cache scopes name them.
 
-    A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run. So has the
-    run of a member that may only submit, before each scope. The other members can read the secrets of jobs anyway.
+    A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run.
     """
     ref, branches = git.ref, [git.base_ref, git.default_branch]
     if (provenance := git.provenance) is not None:
@@ -259,11 +273,22 @@ def _list_cache_scopes(event: str, git: RunMetadata, origin: UntrustedOrigin) ->
             # the pull request's input, so it does not write to the branch's scope.
             ref += f":pull/{provenance.pull_request}"
             branches = [git.default_branch] if event == "pull_request_target" else branches
-        # Other runs of the same ref have secrets, such as `pull_request_target`, and must not restore these files.
-        ref += f":{origin}" if origin else ""
+    # Other runs of the same ref have secrets, such as `pull_request_target`, and must not restore these files.
+    ref += f":{origin}" if origin else ""
     refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
     if git.has_uncommitted_changes or git.is_shadow:
         refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
+    return tuple(dict.fromkeys(refs))
+
+
+def _name_cache_ref(ref: str) -> str:
+    """A submitter can put any text into its ref."""
+    name = ref.removeprefix("refs/heads/")[:REF_CHARS_SHOWN]
+    return "".join(character if character.isprintable() else "?" for character in name) or "runs without a ref"
+
+
+def _list_cache_scopes(git: RunMetadata, refs: tuple[str, ...]) -> tuple[str, ...]:
+    """The run of a member that may only submit has a scope of its own before that of each ref."""
     if submitters := git.cache_submitters:
         refs = tuple(name for ref in refs for name in (f"{ref}:by {submitters}", ref))
     return tuple(dict.fromkeys(format_cache_scope(git, ref) for ref in refs))

@@ -37,7 +37,7 @@ async def test_a_dispatch_and_its_rerun_count_as_their_requesters(tmp_path: Path
             op = runs.get(run).submission.op
             facts = collect_task_facts(op, (poller,), op.tasks[0])
             assert bool(find_policy_violation(Policy(submitters=(poller,)), facts)) == is_requested
-            assert service.run(run).authority.endswith(f"requested by peer {SUBMITTER}") == is_requested
+            assert (f"requested by peer {SUBMITTER}" in service.run(run).authority) == is_requested
 
 
 @pytest.mark.parametrize("version", [FINALITY_VERSION, VERSION])

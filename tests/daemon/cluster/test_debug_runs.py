@@ -116,7 +116,7 @@ async def test_the_jobs_machine_denies_an_environment_that_the_submitter_did_not
         await admin.shared.set_value("secret", "", "prod", "key", "production")
         run = await admin.submit(replace(PUSH, pause_s=60))
         reason, secrets = admin.start_job(run, replace(admin.read_plan(run), environments={}))
-        assert (reason, secrets) == ("a debug run cannot use the protected environment prod", {})
+        assert (reason, secrets) == ("a debug run cannot use the environment prod, which is protected or has rules", {})
 
 
 async def test_an_unprotected_environment_can_be_debugged(team: Team, autojump_clock: MockClock) -> None:

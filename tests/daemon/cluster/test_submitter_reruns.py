@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.triggers.launcher import list_causers
+from coterie.cluster.runs.lineage import list_causers
 from coterie_protocols.clock.ops import Rerun, RunId
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.scheduling.workflow_starter import format_activity_key

@@ -130,6 +130,23 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     assert get_cache_scopes(target)[0].endswith("@refs/heads/main:pull/2")
 
 
+async def test_a_ref_that_can_receive_the_head_of_a_pull_request_starts_nothing(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    files = {CI: f"on: [push, create, pull_request, workflow_dispatch]\n{JOBS}"}
+    branch, tag, ordinary = "refs/pull/7/head", "refs/pull/8/head", "refs/heads/x/refs/pull/7/head"
+    commit = push(github, f"refs/heads/{branch}", files)
+    for ref in (f"refs/tags/{tag}", ordinary):
+        push(github, ref, files)
+    open_pull_request(github, {"b": "1"})["base"] = {"ref": branch, "sha": commit}
+    await harness.poll()
+    assert {plan.git.ref for plan in harness.list_plans()} == {ordinary}
+    for name in (branch, tag):
+        with pytest.raises(UserError, match="a fork's unapproved commit"):
+            await harness.service.dispatcher.dispatch(view.id, CI, name, {})
+
+
 async def test_the_request_to_approve_a_fork_needs_no_machine_for_untrusted_code(
     harness: RepositoryHarness, github: FakeForge
 ) -> None:

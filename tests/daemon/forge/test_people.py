@@ -108,7 +108,7 @@ async def test_a_deployment_needs_a_listed_person_who_did_not_start_it(world: Wo
     reason = "waiting for approval by @acme/ops (other than whoever started the run) for prod"
     assert node.service.run(run).jobs[0].reason == reason
     assert (await OverviewService(node.service).get_row(run)).requested_by == "ada"
-    assert "requested by" not in node.service.run(run).authority
+    assert node.service.run(run).authority.endswith("requested by ada")
     for person, message in ((ada, "that they started"), (cleo, "not an approver"), (stranger, "run not found")):
         with pytest.raises(UserError, match=message):
             await people.decide(person, run)
@@ -128,9 +128,13 @@ async def test_a_deployment_needs_a_listed_person_who_did_not_start_it(world: Wo
     view = await node.wait_for_status(rerun, "success")
     assert (view.person.login, view.person.vouched_by) == ("bob", world.harness.replica.me)
     assert (view.jobs[0].approval, view.jobs[0].decided_by.id) == ("reader approved", "4")
-    assert view.authority.endswith("requested by bob")
+    assert view.authority.endswith("requested by ada, rerun by bob")
     assert b"by ada and bob" in await node.read_log(rerun, "deploy")
-    assert (await node.service.rerun(rerun, RerunRequest())).person is None
+    by_member = await node.service.rerun(rerun, RerunRequest())
+    assert by_member.person is None
+    await people.decide(reader, by_member.run)
+    await node.wait_for_status(by_member.run, "success")
+    assert f"by ada and {world.harness.replica.me}".encode() in await node.read_log(by_member.run, "deploy")
 
 
 @pytest.mark.parametrize("pusher", ["ada", UNKNOWN_USER])

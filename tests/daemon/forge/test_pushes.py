@@ -5,6 +5,7 @@ import pytest
 from coterie.forge.repositories import pushes
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch
 from coterie.forge.repositories.git import GitReadError, GitRepository, open_repository
+from coterie.forge.repositories.merges import merge_pull_request
 from coterie.forge.repositories.pushes import NULL_SHA, Push, Refs, iter_changed_refs, read_push, read_refs
 from coterie.source.git import git_command
 from support.git_repository import WorkTree
@@ -27,11 +28,15 @@ async def get_refs(work: WorkTree) -> Refs:
     return await read_refs(await open_repository(work.directory))
 
 
-def test_a_ref_that_can_receive_the_head_of_a_pull_request_starts_nothing() -> None:
-    ordinary = ["refs/heads/pull/1/head", "refs/heads/x/refs/pull/1/head"]
-    new = dict.fromkeys(["refs/heads/refs/pull/1/head", "refs/tags/refs/pull/2/head", *ordinary], "a" * 40)
-    assert list(iter_changed_refs({}, new)) == ordinary
-    assert list(iter_changed_refs(dict.fromkeys(new, "b" * 40), new)) == ordinary
+async def test_a_branch_cannot_pose_as_the_merge_commit_of_a_pull_request(work: WorkTree) -> None:
+    base = work.git("rev-parse", "HEAD").strip()
+    head = work.commit({"a": "2"})
+    false_merge = work.git("commit-tree", "-p", base, "-p", head, "-m", "merge", f"{base}^{{tree}}").strip()
+    work.git("update-ref", "refs/heads/refs/pull/1/merge", false_merge)
+    repository = await open_repository(work.directory)
+    assert await merge_pull_request(repository, 1, base, head) not in (None, false_merge)
+    work.git("update-ref", "refs/pull/1/merge", false_merge)
+    assert await merge_pull_request(repository, 1, base, head) == false_merge
 
 
 async def test_a_push_lists_its_commits_and_changed_paths(work: WorkTree) -> None:

@@ -4,10 +4,21 @@ from dataclasses import replace
 
 import pytest
 
-from coterie_protocols.clock.ops import Claim, ConcurrencyGroup, Done, Expand, Release, RunId, TaskSpec
+from coterie_protocols.clock.ops import (
+    Claim,
+    ConcurrencyGroup,
+    Done,
+    Expand,
+    Release,
+    Rerun,
+    RunFacts,
+    RunId,
+    TaskSpec,
+    TriggerKey,
+)
 from coterie_protocols.effects import Effect, Reply, StartTask
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
-from coterie_protocols.scheduling.approval import Gate, get_approval, get_gate
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_approval, get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
 from protocols.builders import EventBuilder, claim, done, expand, key, release, run_of, spec, submit
@@ -139,6 +150,32 @@ def test_only_an_approver_unlocks_an_environment(worker: int, approved: tuple[st
     )
     _, start = ReplicaHarness(pen, 1, settled=False).wait_for(StartTask)
     assert (start.task, start.approved) == ("deploy", approved)
+
+
+def write_expansion(pen: EventBuilder, worker: int, run: RunId) -> None:
+    event = pen.write(worker, claim(run, "deploy (...)"))
+    pen.write(worker, expand(run, event, MATRIX_TASK, task="deploy (...)"), done(run, event, task="deploy (...)"))
+
+
+def test_a_result_that_a_rerun_keeps_is_no_approval() -> None:
+    """The submitter gives a gate the ID of an earlier matrix, whose result the approver's machine then records."""
+    pen = make_coterie(2)
+    pen.join(3, "submit")
+    first = submitted(pen, replace(gate(), labels=()), by=3)
+    write_expansion(pen, 1, first)
+    pen.write(1, done(first, pen.write(1, claim(first, "deploy")), "failure", task="deploy"))
+    pen.write(3, replace(submit(gate()), rerun=Rerun(first, 2, failed=True)))
+    _, start = ReplicaHarness(pen, 2, settled=False).wait_for(StartTask)
+    assert (start.task, start.approved, start.approver) == ("deploy", (), None)
+
+
+def test_approving_a_fork_unlocks_no_environment() -> None:
+    """Any submitter can make a run look like the request to approve a fork's commit."""
+    pen = make_coterie(2)
+    request = submit(gate(), occasion=TriggerKey(APPROVAL_FILE, "pull_request/1"))
+    write_expansion(pen, 2, run_of(pen.write(1, replace(request, facts=RunFacts(workflow=APPROVAL_FILE)))))
+    _, start = ReplicaHarness(pen, 1, settled=False).wait_for(StartTask)
+    assert (start.task, start.approved) == ("deploy", ())
 
 
 def test_a_gate_holds_its_place_in_its_concurrency_group() -> None:

@@ -198,3 +198,9 @@ def test_pull_request_target_needs_an_environment_that_allows_the_default_branch
     trigger = Trigger("pull_request_target", f"refs/heads/{default}", PULL, pull())
     authority = trigger.derive(trigger.git | RunMetadata(default_branch=default, base_ref=base))
     assert authority.allows_secrets("main") == (default == base == "main")
+
+
+def test_a_simulated_fork_saves_no_cache_that_a_simulated_trusted_run_restores() -> None:
+    git = RunMetadata(ref="refs/heads/fix", repository="acme/app")
+    fork, target = (derive_authority(event, FORK, git) for event in ("pull_request", "pull_request_target"))
+    assert fork.cache_scopes[0] not in target.cache_scopes

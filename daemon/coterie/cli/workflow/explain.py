@@ -38,6 +38,8 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         document: Mapping[str, Any] = client.explain(target["id"], step)
     else:
         row = fetch_row(client, target)
+        if row is not None:  # the daemon has fetched the plan for the row, and the authority depends on it
+            target = client.run(target["run"])
         document = {**explain_run(target, client.members(), step), **select_context(row)}
         context = [*format_request(target, row), *format_breakage(row)]
     if as_json:

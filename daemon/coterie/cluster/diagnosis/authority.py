@@ -1,43 +1,92 @@
 """Describes a run's authority, and the members whose release would not enforce it."""
 
 from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
 
-from coterie.formats.humanize import format_names
+from coterie.cluster.runs.lineage import confirm_metadata, iter_attempts
+from coterie.formats.humanize import format_names, truncate
+from coterie.ports.blobs import Blobs
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import Person
-from coterie_protocols.names import PeerId
+from coterie_protocols.errors import BadMessage
+from coterie_protocols.names import Cid, PeerId, UntrustedOrigin
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import get_gate, is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
-from coterie_protocols.scheduling.trust import FORK_EVENTS, get_declared_origin
+from coterie_protocols.scheduling.trust import FORK_EVENTS, find_untrusted_origin, get_declared_origin
 from coterie_protocols.sync.messages import UNTRUSTED_CODE_VERSION
-from coterie_protocols.workflow.job_authority import get_declared_authority
+from coterie_protocols.workflow.document import decode_trigger_data_untrusted
+from coterie_protocols.workflow.job_authority import derive_authority, get_declared_authority
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.static_contexts import merge_git_metadata
+
+PLANS_CACHED_MAX: Final = 64
+ACTOR_CHARS_SHOWN: Final = 100
 
 
-def explain_authority(replica: Replica, run: Run) -> str:
-    """Return what the jobs of a run may do, and who asked for them."""
+class PlannedTrigger(NamedTuple):
+    """What only a run's plan says about its authority."""
+
+    git: RunMetadata
+    origin: UntrustedOrigin
+
+
+_triggers = BoundedCache[tuple[Cid, str], PlannedTrigger](PLANS_CACHED_MAX)
+"""A client that watches a run requests it after every change, and a plan can have megabytes."""
+
+
+def read_trigger(blobs: Blobs, plan: Cid, event: str) -> PlannedTrigger | None:
+    """Return the trigger in a plan, or None if the plan is invalid or not stored locally."""
+    if (trigger := _triggers.get((plan, event))) is None and blobs.has(plan):
+        with suppress(KeyError, OSError, BadMessage):
+            git, payload = decode_trigger_data_untrusted(blobs.read_bytes(plan))
+            trigger = PlannedTrigger(
+                merge_git_metadata(event, payload, git), find_untrusted_origin(event, payload, git)
+            )
+            _triggers.put((plan, event), trigger)
+    return trigger
+
+
+def explain_authority(replica: Replica, run: Run, trigger: PlannedTrigger | None) -> str:
+    """Return what the jobs of a run may do, and who asked for them. The cache scopes require the plan's `trigger`."""
     assert run.submission is not None, "only submitted runs are shown"
-    if is_fork_request(run):
-        return "a request that runs no code; an approved fork gets the strict sandbox, no secrets and a read-only token"
-    authority = get_declared_authority(run.submission.op, replica.coterie.repositories.get_provenance(run))
+    op, repositories = run.submission.op, replica.coterie.repositories
+    requested = f"; requested by {names}" if (names := name_requesters(replica, run.id, trigger)) else ""
+    if is_fork_request(run) and repositories.is_fetched(run):
+        limits = "an approved fork gets the strict sandbox, no secrets and a read-only token"
+        return f"a request that runs no code; {limits}{requested}"
+    authority, caches = get_declared_authority(op, repositories.get_provenance(run)), ""
+    if trigger is not None:
+        git = confirm_metadata(trigger.git, run, replica)
+        authority = derive_authority(op.event, {}, git, declared_origin=trigger.origin or authority.origin)
+        caches = f"; {authority.describe_caches(authority.cache_access)}"
+        caches += ", unless `cache-mode` says so" if authority.cache_access != authority.cache_access_max else ""
     older = () if authority.is_trusted else replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
     exception = (
         " (older members do not enforce these limits)"
         if any(replica.members.may(peer, "work") for peer in older)
         else ""
     )
-    requested = f"; requested by {names}" if (names := name_requesters(replica, run.id)) else ""
-    return f"{authority.describe()}{exception}{requested}"
+    return f"{authority.describe()}{caches}{exception}{requested}"
 
 
-def name_requesters(replica: Replica, run_id: RunId) -> str:
-    """Return the person or the members that asked for a run, or "" if it is unknown or a poller relayed it."""
-    run = replica.runs.get(run_id)
+def name_requesters(replica: Replica, run_id: RunId, trigger: PlannedTrigger | None) -> str:
+    """Return who asked for a run's first attempt and who reran it, or "" if that is unknown."""
+    runs, run = replica.runs, replica.runs.get(run_id)
     if run is None or run.submission is None:
         return ""
-    requesters = () if replica.runs.get_person(run) else list_requesters(run.submission.op)
-    return name_initiators(replica, requesters or replica.runs.list_initiators(run))
+    *reruns, first = iter_attempts(run, replica)
+    initiators = runs.list_initiators(first)
+    if first.origin is not None and first.origin.rerun is not None:  # its predecessor has been pruned
+        initiators = tuple(dict.fromkeys((*list_requesters(run.submission.op), *initiators)))
+    # Only the actor of a polled event is more than the submitter's word.
+    actor = trigger.git.actor if trigger and replica.coterie.repositories.is_fetched(first) else ""
+    names = name_initiators(replica, initiators) or truncate(actor.encode(errors="replace").decode(), ACTOR_CHARS_SHOWN)
+    repeaters = dict.fromkeys(item for attempt in reversed(reruns) for item in runs.list_initiators(attempt))
+    return ", rerun by ".join(filter(None, (names, name_initiators(replica, tuple(repeaters)))))
 
 
 def name_initiators(replica: Replica, initiators: Sequence[PeerId | Person]) -> str:
@@ -45,10 +94,12 @@ def name_initiators(replica: Replica, initiators: Sequence[PeerId | Person]) -> 
     return format_names(names) if names else ""
 
 
-def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
+def list_authority_warnings(replica: Replica, run: Run, trigger: PlannedTrigger | None) -> tuple[str, ...]:
     """Warn if older members could take the jobs of an untrusted run, or if a rerun lacks what its first run had."""
     warnings: list[str] = []
-    if _may_be_untrusted(replica, run) and (warning := describe_unsafe_members(replica)):
+    if ((trigger and trigger.origin) or _may_be_untrusted(replica, run)) and (
+        warning := describe_unsafe_members(replica)
+    ):
         warnings.append(warning)
     original = replica.runs.get_original(run)
     is_automatic = original.origin and original.origin.trigger_key and not is_fork_request(original)

@@ -13,11 +13,12 @@ from coterie_protocols.workflow.task_specs import build_group, build_task_specs,
 
 
 def restrict_to_requester(
-    submission: Submission, original: Submit, request: RerunRequest, submitter: Submitter
+    submission: Submission, original: Submit, request: RerunRequest, submitter: Submitter, *, is_foreign: bool
 ) -> Submission:
     """Replace the run's secrets with those that this machine would submit, and deny the protected environments.
 
     `submission` must already be marked as a debug run. The rules of the `original` run's submitter still apply.
+    If the run `is_foreign`, another member chose its files, so it gets none of this machine's local secrets.
     """
     git, file = submission.git, submission.plan.file
     provenance = git.provenance
@@ -32,10 +33,11 @@ def restrict_to_requester(
             secrets=request.secrets,
             files=submission.files,
             repositories=(get_repository_name(git), *directories),
-        )
+        ),
+        with_local_secrets=not is_foreign,
     )
-    protected = {*submission.environments, *list_protected_environments(original, submission)}
-    denied = {**{name: format_debug_denial(name) for name in sorted(protected)}, **values.denied}
+    restricted = {*submission.environments, *list_protected_environments(original, submission)}
+    denied = {**{name: format_debug_denial(name) for name in sorted(restricted)}, **values.denied}
     authority = derive_authority(submission.event, submission.payload, git, values.rules, withheld=denied)
     submission = replace(submission, secrets=values.secrets, shared_secrets=values.shared_secrets)
     return restrict_environments(submission, authority)

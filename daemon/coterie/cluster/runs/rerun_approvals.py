@@ -37,7 +37,7 @@ def renew_approvers(
     gates = _plan_gates(submission)
 
     def renew(task: TaskSpec) -> TaskSpec:
-        # A gate must not take the ID of another kind of placeholder, whose reused result would count as an approval.
+        # A gate must not take the ID of another kind of placeholder, whose reused result would skip the approval.
         gate = gates.get(task.id if get_gate(task) else "" if task.deferred else format_placeholder_id(task.id))
         replacements = previous.get_replacements(task.id) if task.deferred else ()
         if gate is None or not any(name in repeated for name in (task.id, *replacements)):

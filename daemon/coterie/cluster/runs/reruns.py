@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
 from coterie.cluster.runs.large_inputs import attach_large_inputs
+from coterie.cluster.runs.lineage import has_foreign_files, has_same_files
 from coterie.cluster.runs.rerun_approvals import renew_approvers
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
@@ -88,6 +89,9 @@ class RerunPlanner:
             if repeated is not None and repeated.submission is not None:
                 return await self.build_op(repeated, request)
             request = replace(request, failed=False, job=None)
+        template, is_foreign = self._find_template(run), has_foreign_files(run, self.replica)
+        assert template.submission is not None, "lookups return only submitted runs"
+        op = template.submission.op
         if request.pause_s:
             require_debuggable(op.guarantee, self.replica)
         submission = await self.fetch_plan(run)
@@ -103,20 +107,20 @@ class RerunPlanner:
                 f"run {run.id} cannot be rerun while these members have an older release: {names}",
                 "upgrade them, or submit the workflow again",
             )
-        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_rules_v3 else None)
+        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(template) if has_rules_v3 else None)
         self._require_jobs(run, rerun)
         original, submission = submission, replace(submission, git=submission.git.with_pause(request.pause_s))
         if not self._keeps_fetch(run, request):
             submission = replace(submission, git=submission.git.without_fetch())
         if request.pause_s:
-            submission = restrict_to_requester(submission, op, request, self.submitter)
+            submission = restrict_to_requester(submission, op, request, self.submitter, is_foreign=is_foreign)
             op = replan_for_debugging(op, submission)
         else:
             shared = self.submitter.select_shared_rules(submission)
             repeated_tasks = self.replica.runs.select_tasks_to_rerun(run, rerun)
             op, submission = renew_approvers(op, submission, shared, run, repeated_tasks)
         if not request.pause_s or self._is_own_submission(run):
-            secrets = self._reseal_secrets(original, author, request)
+            secrets = self._reseal_secrets(original, author, request, is_foreign)
             submission = replace(submission, secrets=secrets, shared_secrets=_list_shared_secrets(original, request))
         # Other peers already have an unchanged plan, so the rerun does not need this machine to stay online.
         plan = op.plan if submission == original else self.blobs.put(encode_submission(submission))
@@ -129,8 +133,15 @@ class RerunPlanner:
             preferred=(),
             rerun=rerun,
         )
+        rerun_op = self.submitter.reserve_packed_tree(rerun_op, submission.approvers.values())
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
+
+    def _find_template(self, run: Run) -> Run:
+        """Return the run whose op to copy. Another submitter's rerun may have other tasks, or omit the requester."""
+        original = self.replica.runs.get_original(run)
+        is_copy = not self.replica.coterie.repositories.is_fetched(run) and has_same_files(run, original)
+        return original if is_copy and not (original.submission and original.submission.op.is_debug) else run
 
     def _require_trusted_code(self, run: Run, submission: Submission, request: RerunRequest) -> None:
         """Raise NotAllowed if a rerun would pass secrets to untrusted code, unless an admin explicitly allows that."""
@@ -154,8 +165,8 @@ class RerunPlanner:
         if not repositories.is_poller(self.key.peer_id):
             return not request.secrets
         is_fetched = repositories.is_fetched
-        files = {(item.submission.op.plan, item.submission.op.source) for item in (run, original) if item.submission}
-        return is_fetched(run) or (is_fetched(original) and len(files) == 1 and not (request.failed or request.job))
+        is_complete = not (request.failed or request.job)
+        return is_fetched(run) or (is_fetched(original) and has_same_files(run, original) and is_complete)
 
     def _is_own_submission(self, run: Run) -> bool:
         """Return whether this machine's user submitted the run by hand, and so has obtained its secrets already."""
@@ -228,7 +239,7 @@ class RerunPlanner:
 
     # -- secrets --------------------------------------------------------------------------------------------------
 
-    def _reseal_secrets(self, submission: Submission, author: PeerId, request: RerunRequest) -> str:
+    def _reseal_secrets(self, submission: Submission, author: PeerId, request: RerunRequest, is_foreign: bool) -> str:
         """Apply the request's overrides to the run's secrets, and seal the result for the current workers.
 
         The workers are the members with the `work` role.
@@ -242,7 +253,7 @@ class RerunPlanner:
             not submission.secrets or self._is_seal_current(submission.secrets, author, workers)
         ):
             return submission.secrets
-        original = self._recover_secrets(submission, author, used, request)
+        original = self._recover_secrets(submission, author, used, request, is_foreign)
         return self.values.seal_secrets(used, request.secrets, self.key.peer_id, workers, original)
 
     def _is_seal_current(self, sealed: str, author: PeerId, workers: Collection[PeerId]) -> bool:
@@ -253,7 +264,7 @@ class RerunPlanner:
             return False
 
     def _recover_secrets(
-        self, submission: Submission, author: PeerId, used: SecretUsage, request: RerunRequest
+        self, submission: Submission, author: PeerId, used: SecretUsage, request: RerunRequest, is_foreign: bool
     ) -> ScopedValues:
         if not submission.secrets:
             return {}
@@ -263,15 +274,15 @@ class RerunPlanner:
             sealed_names = parse_names_untrusted(submission.secrets)
         except BadMessage as error:
             raise UserError(f"cannot read the run's secrets: {error}", "submit the workflow again") from None
-        is_own = author == self.key.peer_id
+        is_own = author == self.key.peer_id and not is_foreign
         stored = get_planned_authority(submission).filter_secrets(self.values.secrets.get_values() if is_own else {})
         # The plan does not record its repository, so a name that any repository overrides is ambiguous.
         repository_scoped = self.values.secrets.get_repository_scoped_names() if is_own else frozenset[str]()
-        protected = self.values.environments.get_names()  # The plan does not record the allowed environments either.
+        restricted = self.values.environments.get_names()  # The plan does not record the allowed environments either.
         stored = {
             scope: {name: values[name] for name in values if name not in repository_scoped}
             for scope, values in stored.items()
-            if scope not in protected
+            if scope not in restricted
         }
         passed = {name.upper() for name in request.secrets}
         if sealed_names is None:
@@ -287,7 +298,10 @@ class RerunPlanner:
         }
         if missing:
             raise self._build_missing_error(submission, missing)
-        return stored
+        return {
+            scope: {name: values[name] for name in values if name in sealed_names.get(scope, ())}
+            for scope, values in stored.items()
+        }
 
     def _require_referenced(self, submission: Submission, referenced: set[str], available: set[str]) -> None:
         """Raise SecretsMissing if a run may lack a secret. Releases before 0.4.0 list no sealed names."""

@@ -2,7 +2,7 @@
 
 import secrets
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,7 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
 from coterie_protocols.scheduling.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
-from coterie_protocols.sync.messages import DISK, QUEUED
+from coterie_protocols.sync.messages import DISK, PACKED_TREES_VERSION, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.document import encode_submission
@@ -117,16 +117,28 @@ class Submitter:
         request = self.attach_provenance(request, provenance)
         request = replace(request, git=request.git.with_pause(request.pause_s))
         request = await self.resolve_called_workflows(apply_event_context(request), find_shared)
+        values = self.collect_values(request)
         op = plan_submission(
-            request,
-            source,
-            self._blobs,
-            self.collect_values(request),
-            self._replica,
-            trigger_key,
-            self.skips_other_platforms,
+            request, source, self._blobs, values, self._replica, trigger_key, self.skips_other_platforms
         )
-        return reserve_run(op) if provenance is None and self._is_pack_only(source) else op
+        approvers = (rules.approvers for rules in values.rules.values())
+        return self.reserve_packed_tree(op, approvers) if provenance is None else op
+
+    def reserve_packed_tree(self, op: Submit, approvers: Iterable[Collection[PeerId]]) -> Submit:
+        """Keep older members from a run whose files are only in a Git pack. Raise UserError if one is an approver.
+
+        An approver writes the tasks that replace a gate, and an older one would not reserve them.
+        """
+        if not self._is_pack_only(op.source):
+            return op
+        members = self._replica.members
+        if older := set[PeerId]().union(*approvers).intersection(members.find_older_than(PACKED_TREES_VERSION)):
+            names = ", ".join(sorted(map(members.get_name, older)))
+            raise UserError(
+                f"the source tree was packed for 0.4.0, but these approvers have an older release: {names}",
+                "upgrade them, or submit the workflow again",
+            )
+        return reserve_run(op)
 
     def _is_pack_only(self, source: Cid | None) -> bool:
         if source is None or not self._blobs.has(source):
@@ -175,10 +187,12 @@ class Submitter:
         records = self._shared.records.read_all().values()
         return {record.name for record in records if record.kind == "secret" and record.repository_id in scopes}
 
-    def collect_values(self, request: SubmitRequest) -> RunValues:
+    def collect_values(self, request: SubmitRequest, *, with_local_secrets: bool = True) -> RunValues:
         """Return the variables and secrets that a run can read. May raise UserError."""
         used = find_secret_usage((request.text, *request.files.values()))
-        return resolve_run_values(self._read_own_values(request, used), request, used, self._shared, self._replica)
+        own = self._read_own_values(request, used)
+        own = own if with_local_secrets else replace(own, secrets={})
+        return resolve_run_values(own, request, used, self._shared, self._replica)
 
     def collect_variables(self, request: SubmitRequest, provenance: Provenance) -> Mapping[str, str]:
         """Return the `vars` with which a poller plans a request. May raise UserError."""
@@ -297,12 +311,13 @@ def plan_submission(
         submission = restrict_environments(submission, authority)
         gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
     plan = submission.plan
+    inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
     op = Submit(
         workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
         event=request.event,
         plan=blobs.put(encode_submission(submission)),
         source=source,
-        inputs={**request.inputs, **({ON_BEHALF_OF_INPUT: authority.requester} if authority.requester else {})},
+        inputs={**inputs, **({ON_BEHALF_OF_INPUT: authority.requester} if authority.requester else {})},
         priority=request.priority,
         placement=request.placement,
         guarantee=request.care,
@@ -344,14 +359,14 @@ def list_offered_platforms(replica: Replica) -> tuple[str, ...]:
 def attach_facts(op: Submit, submission: Submission) -> Submit:
     """Attach the facts that policies evaluate.
 
-    If the op would exceed its limits, omit the actions from the facts, and then the tags too.
+    If the op would exceed its limits, omit the actions from the facts, and then the tags too. Only an op that had no
+    facts can remain without them. A rerun must not keep those of its predecessor, which another member may have forged.
     """
     facts = limit_run_facts(build_run_facts(submission, op.placement))
     without_actions = replace(facts, actions=None)
-    candidates = (
-        replace(op, facts=candidate) for candidate in (facts, without_actions, replace(without_actions, tags={}))
-    )
-    return next((candidate for candidate in candidates if not find_op_error(candidate)), op)
+    candidates = [replace(op, facts=item) for item in (facts, without_actions, replace(without_actions, tags={}))]
+    fallback = op if op.facts is None and not facts.pause_s else candidates[-1]
+    return next((candidate for candidate in candidates if not find_op_error(candidate)), fallback)
 
 
 def _build_submission(

@@ -11,8 +11,8 @@ from typing import Final
 import trio
 
 from coterie.cluster.diagnosis.approvers import name_approver
+from coterie.cluster.runs.lineage import confirm_metadata
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.triggers.launcher import list_causers
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
@@ -56,15 +56,10 @@ class JobValueResolver:
         `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
         records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
-        provenance = None if run is None else self._get_provenance(run)
-        if provenance is None or not provenance.is_fetched:
-            submission = replace(submission, git=submission.git.without_fetch())
-        repeats_fetch, is_fetched = self._repeats_fetch(run), provenance is not None and provenance.is_fetched
-        submitters = () if run is None or is_fetched or repeats_fetch else self._list_submitters(run)
-        git = submission.git.with_repeated_fetch(repeats_fetch).with_cache_submitters(submitters)
-        submission = replace(submission, git=git)
+        submission = replace(submission, git=confirm_metadata(submission.git, run, self.peer.replica))
         if run is None:
             return submission, sealed
+        provenance = self._get_provenance(run)
         git = confirm_provenance(submission.git, provenance)
         is_rerun = run.origin is not None and run.origin.rerun is not None
         if provenance and provenance.is_fetched and not is_rerun:  # an older poller gives Dependabot its own secrets
@@ -107,19 +102,6 @@ class JobValueResolver:
             if authority.allows_secrets(record.environment):
                 secrets.setdefault(record.job_environment, {})[record.name] = self._decrypt(record, sealed)
         return replace(submission, environments={**submission.environments, **authority.denied}), secrets
-
-    def _list_submitters(self, run: Run) -> list[PeerId]:
-        """Return the members that chose a run's files or inputs, and cannot read the secrets of other members' runs."""
-        replica = self.peer.replica
-        causers = list_causers(run, replica) if run.submission else ()
-        return [member for member in causers if not replica.coterie.repositories.is_poller(member)]
-
-    def _repeats_fetch(self, run: Run | None) -> bool:
-        """Return whether a rerun's result stands for a fetched run's. Submitters' caches must not affect it then."""
-        runs, is_fetched = self.peer.replica.runs, self.peer.replica.coterie.repositories.is_fetched
-        if run is None or run.submission is None or run.submission.op.is_debug or is_fetched(run):
-            return False
-        return is_fetched(runs.get_original(run)) and runs.is_faithful_rerun(run)
 
     def _get_provenance(self, run: Run) -> Provenance | None:
         """Return the run's provenance. A submitter cannot lift the default protection by denying that it applies."""

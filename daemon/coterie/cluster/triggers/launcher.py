@@ -8,6 +8,7 @@ import structlog
 
 from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.lineage import list_causers
 from coterie.cluster.runs.submission import apply_event_context, plan_submission
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -22,8 +23,6 @@ from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
@@ -67,8 +66,8 @@ class WorkflowLauncher:
         git = listener.git | RunMetadata(actor=actor) if actor else listener.git
         upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
         repositories = replica.coterie.repositories
+        git = git.with_requester(" ".join(list_causers(upstream, replica)) if upstream else "")
         if upstream is not None:
-            git = git.with_requester(" ".join(list_causers(upstream, replica)))
             git = git if repositories.is_fetched(upstream) else git.without_fetch()
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
         is_fetched = repositories.is_poller(start.author)
@@ -105,19 +104,6 @@ class WorkflowLauncher:
         if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
             return None
         return build_workflow_run_event(start.action, run, submission, replica.runs)
-
-
-def list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
-    """Return the members that policies must allow for the runs that follow `run`. A poller only relays an event."""
-    assert run.submission is not None, "only submitted runs have activities"
-    runs, is_fetched = replica.runs, replica.coterie.repositories.is_fetched
-    causers = [*list_requesters(run.submission.op), *(runs.get_owners(run) if run.submission.op.rerun else ())]
-    attempt: Run | None = run
-    while attempt and attempt.submission and not is_fetched(attempt):  # a rerun has the files of its predecessor
-        causers += runs.get_owners(attempt)
-        rerun = attempt.submission.op.rerun
-        attempt = runs.get(rerun.run) if rerun else None
-    return tuple(dict.fromkeys(causers))
 
 
 def _leave_to_pollers(git: RunMetadata, replica: Replica) -> None:

@@ -97,7 +97,7 @@ class ManualTriggers:
                 return _describe_failure(op.name, refusal.message, refusal)
             workflow = await self._registry.fetch_workflow(registration)
             git = update_provenance(self._peer.replica.coterie.repositories, workflow.git, author)
-            workflow = replace(workflow, git=git)
+            workflow = replace(workflow, git=git.with_requester(""))
             submit_request = build_request(
                 workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}, is_fetched=False
             )

@@ -21,7 +21,7 @@ from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
-from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.repositories.subscription import Subscription, shadows_pull_request
 from coterie.forge.responses import ApiError
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId
@@ -160,6 +160,11 @@ class Dispatcher:
         ref = next((ref for ref in (wanted, BRANCH + short, TAG + short) if ref in refs), None)
         if ref is None:
             raise NotFound(f"{name} has no branch or tag {short}", "push it first")
+        if shadows_pull_request(ref):
+            raise NotAllowed(
+                f"{short} of {name} is named like a pull request's ref, so it can have a fork's unapproved commit",
+                "push the commit to a branch with another name",
+            )
         if not subscription.allows(ref):
             raise NotAllowed(
                 f"{short} of {name} is not among the watched or allowed refs", "see: coterie repository list"

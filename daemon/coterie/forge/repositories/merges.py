@@ -13,7 +13,8 @@ async def merge_pull_request(git: GitRepository, number: int, base: str, head: s
     The forge's own merge commit is preferred, because its API knows that commit. GitHub keeps it when only the base
     moves on. Otherwise the result depends only on the two commits, so every member creates the same one.
     """
-    published = await git.query_line("rev-list", "--parents", "--max-count=1", f"refs/pull/{number}/merge", "--") or ""
+    # Unlike a revision, this pattern does not match a branch or tag that is named like the ref.
+    published = await git.run_git("for-each-ref", "--format=%(objectname) %(parent)", f"refs/pull/{number}/merge")
     match published.split():
         case [merge, first, second] if second == head and await git.query_line("merge-base", first, base) == first:
             return merge

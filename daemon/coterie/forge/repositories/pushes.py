@@ -19,8 +19,6 @@ TAGS_PER_PUSH_MAX: Final = 3
 """If more tags than this appear at once, they trigger nothing: the repository's history was probably fetched."""
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
-_SHADOWS_PULL_REQUEST: Final = (f"{BRANCH}refs/pull/", f"{TAG}refs/pull/")
-"""Gitea pushes a fork's unapproved commit to `refs/pull/N/head`, and git prefers a branch or tag of that name."""
 
 Refs = Mapping[str, str]
 """Commit IDs by ref name."""
@@ -57,7 +55,7 @@ def _parse_refs(listing: str) -> Refs:
 
 def iter_changed_refs(old: Refs, new: Refs) -> Iterator[str]:
     """Yield the refs that were created or updated, and then those that were deleted, if they may start workflows."""
-    updated = [ref for ref in new if old.get(ref) != new[ref] and not ref.startswith(_SHADOWS_PULL_REQUEST)]
+    updated = [ref for ref in new if old.get(ref) != new[ref]]
     for refs in (updated, [ref for ref in old if ref not in new]):
         tags = [ref for ref in refs if ref.startswith(TAG)]
         yield from (ref for ref in refs if ref.startswith(BRANCH))

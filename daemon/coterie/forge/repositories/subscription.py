@@ -9,7 +9,7 @@ from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
-from coterie.forge.repositories.pushes import BRANCH
+from coterie.forge.repositories.pushes import BRANCH, TAG
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
 from coterie.forge.repositories.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.rest_source import WORKFLOW_DIRS
@@ -19,6 +19,14 @@ from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.filter_pattern import find_including_pattern
 from coterie_protocols.workflow.model import Trigger
+
+
+def shadows_pull_request(ref: str) -> bool:
+    """Return whether a branch or tag can receive a fork's unapproved commit.
+
+    Gitea pushes that commit to `refs/pull/N/head`, and git prefers a branch or tag of that name.
+    """
+    return ref.startswith((f"{BRANCH}refs/pull/", f"{TAG}refs/pull/"))
 
 
 async def _describe_nothing() -> Document:
@@ -102,6 +110,8 @@ class Subscription:
 
     def allows(self, ref: str) -> bool:
         """Return whether events on a branch or tag may start runs."""
+        if shadows_pull_request(ref):
+            return False
         is_filtered = self.branches and ref.startswith(BRANCH)
         if is_filtered and find_including_pattern(self.branches, ref.removeprefix(BRANCH)) is None:
             return False

@@ -71,12 +71,13 @@ class JobAttempt:
     requesters: str = ""
     """The names of the people or members that asked for the run."""
     triggering_actor: str = ""
-    """The login of the person who asked for this rerun or dispatch."""
+    """The person who asked for this rerun or dispatch, or else the member that asked for this rerun."""
     source: Cid | None = None
     """The blob of the source tree."""
 
     @classmethod
-    def from_task(cls, task: "StartTask", requesters: str = "") -> "JobAttempt":
+    def from_task(cls, task: "StartTask", submitter: str = "", requesters: str = "") -> "JobAttempt":
+        """`submitter` is the name of the member that submitted the run."""
         return cls(
             run=task.run,
             task=task.task,
@@ -91,7 +92,7 @@ class JobAttempt:
             first_run=task.first_run,
             fencing_token=task.fencing_token,
             requesters=requesters,
-            triggering_actor=task.person.login if task.person else "",
+            triggering_actor=task.person.login if task.person else submitter if task.run_attempt > 1 else "",
         )
 
 

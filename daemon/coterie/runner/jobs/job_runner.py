@@ -280,10 +280,10 @@ class JobRunner:
             log.handle_line(f"The job was cancelled while it waited for the sandbox: {reason}")
             return JobOutcome("cancelled", reason)
         if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
-            caches = " and ".join(sorted(request.cache_access)) or "no access"
+            caches = authority.describe_caches(request.cache_access)
             names = request.config.task.requesters or request.config.submission.git.actor
             requested = f"; requested by {names}" if names else ""
-            log.handle_line(f"Authority: {authority.describe()}; caches: {caches}{requested}")
+            log.handle_line(f"Authority: {authority.describe()}; {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         isolation = await complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
         is_strict = isolation.confinement.is_strict

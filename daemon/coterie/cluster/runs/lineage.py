@@ -1,0 +1,74 @@
+"""What the clock says about the members and the earlier attempts behind a run, whatever its plan claims."""
+
+from collections.abc import Iterator
+from itertools import takewhile
+
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.task_facts import list_requesters
+from coterie_protocols.workflow.run_metadata import RunMetadata
+
+
+def iter_attempts(run: Run, replica: Replica) -> Iterator[Run]:
+    """Yield a run, then the run that it repeats, and so on, as far as they have not been pruned."""
+    attempt: Run | None = run
+    while attempt is not None:
+        yield attempt
+        attempt = _find_previous(attempt, replica)
+
+
+def has_same_files(first: Run, second: Run) -> bool:
+    """Return whether two runs have the same plan, including its secrets, and the same source tree."""
+    ops = [run.submission.op for run in (first, second) if run.submission]
+    return len(ops) == 2 and (ops[0].plan, ops[0].source) == (ops[1].plan, ops[1].source)
+
+
+def list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
+    """Return the members that policies must allow for the runs that follow `run`. A poller only relays an event."""
+    assert run.submission is not None, "only submitted runs have activities"
+    runs = replica.runs
+    causers = [*list_requesters(run.submission.op), *(runs.get_owners(run) if run.submission.op.rerun else ())]
+    causers += (owner for attempt in _iter_unfetched(run, replica) for owner in runs.get_owners(attempt))
+    return tuple(dict.fromkeys(causers))
+
+
+def has_foreign_files(run: Run, replica: Replica) -> bool:
+    """Return whether another member may have chosen a run's files. This machine's own secrets are not for those."""
+    for attempt in _iter_unfetched(run, replica):
+        previous = _find_previous(attempt, replica)
+        if previous is None and attempt.origin is not None and attempt.origin.rerun is not None:
+            return True  # the run that it repeats has been pruned
+        if not (previous and has_same_files(attempt, previous)) and replica.runs.get_owners(attempt) != (replica.me,):
+            return True
+    return False
+
+
+def confirm_metadata(git: RunMetadata, run: Run | None, replica: Replica) -> RunMetadata:
+    """Return a plan's metadata as its jobs get it. Their authority and their cache scopes follow from it."""
+    if run is not None and replica.coterie.repositories.is_fetched(run):
+        return git.with_repeated_fetch(False).with_cache_submitters(())
+    repeats_fetch = run is not None and _repeats_fetch(run, replica)
+    causers = () if run is None or run.submission is None or repeats_fetch else list_causers(run, replica)
+    # Only these members cannot read the secrets of other members' runs anyway.
+    submitters = [member for member in causers if not replica.coterie.repositories.is_poller(member)]
+    return git.without_fetch().with_repeated_fetch(repeats_fetch).with_cache_submitters(submitters)
+
+
+def _repeats_fetch(run: Run, replica: Replica) -> bool:
+    """Return whether a rerun's result stands for a fetched run's. Submitters' caches must not affect it then."""
+    if run.submission is None or run.submission.op.is_debug:
+        return False
+    runs = replica.runs
+    return replica.coterie.repositories.is_fetched(runs.get_original(run)) and runs.is_faithful_rerun(run)
+
+
+def _iter_unfetched(run: Run, replica: Replica) -> Iterator[Run]:
+    """Yield the attempts since the last fetched one. A rerun has the files of its predecessor, unless it is forged."""
+    is_fetched = replica.coterie.repositories.is_fetched
+    return takewhile(lambda item: item.submission is not None and not is_fetched(item), iter_attempts(run, replica))
+
+
+def _find_previous(run: Run, replica: Replica) -> Run | None:
+    rerun = run.origin.rerun if run.origin is not None else None
+    return None if rerun is None else replica.runs.get(rerun.run)
