@@ -361,7 +361,7 @@ class FakeNetworkReporter:
     def report(self) -> NetworkReport:
         return self.current_report
 
-    async def recheck_reachability(self) -> None:
+    async def recheck(self) -> None:
         await trio.lowlevel.checkpoint()
 
 

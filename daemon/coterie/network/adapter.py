@@ -70,9 +70,15 @@ class Libp2pNetwork:
         """Run every discovery method for missing peers and return the attempts."""
         return await self.components.services.bootstrapper.search_now()
 
-    async def recheck_reachability(self) -> None:
-        """Test again whether other peers can dial this one, unless they can. Wait only briefly for the result."""
-        await self.components.services.reachability.recheck()
+    async def recheck(self) -> None:
+        """Measure the round-trip time to each member, and repeat a failed reachability test. Wait only briefly."""
+        components = self.components
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(components.services.reachability.recheck)
+            for session in components.connections:
+                if components.is_member(session.peer):
+                    transport = session.rank_links()[0].coterie_transport
+                    nursery.start_soon(transport.measure_rtt, components.settings.probe_timeout_s)
 
     def tries(self) -> Sequence[BootstrapAttempt]:
         """Return the most recent bootstrap attempts, oldest first."""

@@ -1,6 +1,8 @@
 """Tests for AutoNAT: serving dial-back requests and deciding reachability by majority."""
 
+from collections import Counter
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from math import inf
 
 import pytest
@@ -13,6 +15,7 @@ from contracts.libp2p_node import Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
 from contracts.relay_helpers import UNDIALABLE_SETTINGS, connect_to, speed_up_relaying
 from coterie.network.addresses import Multiaddr
+from coterie.network.connections.links import Link
 from coterie.network.messaging.framing import close_stream, open_stream, read_message, write_message
 from coterie.network.reachability import monitor
 from coterie.network.reachability.autonat import AUTONAT_PROTOCOL, RESULT_AGE_S_MAX, AutoNat, DialBackResults
@@ -132,8 +135,38 @@ async def test_recheck_notices_a_forwarded_port_at_once(monkeypatch: pytest.Monk
         await poll_until(lambda: node.libp2p.report().nat.reachable == "no")
         reached = "/ip4/127.0.0.1/tcp/9"
         monkeypatch.setattr(monitor, "RECHECK_INTERVAL_S_MIN", inf)
-        await node.libp2p.recheck_reachability()
+        await node.libp2p.recheck()
         assert node.libp2p.report().nat.reachable == "no"
         monkeypatch.setattr(monitor, "RECHECK_INTERVAL_S_MIN", 0.0)
-        await node.libp2p.recheck_reachability()
+        await node.libp2p.recheck()
         assert node.libp2p.report().nat.reachable == "yes"
+
+
+async def test_one_peer_repeats_a_failed_test_and_the_others_confirm_a_success(monkeypatch: pytest.MonkeyPatch) -> None:
+    speed_up_relaying(monkeypatch)
+    reached, requests = "", Counter[PeerId]()
+
+    async def request(_: AutoNat, link: Link, addresses: Sequence[str]) -> str:
+        if addresses:
+            requests[link.peer] += 1
+        return reached
+
+    def get_addresses(reachability: monitor.ReachabilityMonitor) -> tuple[str, ...]:
+        return reachability._node.settings.announce  # Empty for the helpers.
+
+    monkeypatch.setattr(AutoNat, "request_dial_back", request)
+    monkeypatch.setattr(monitor, "UNREACHABLE_PROBE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(monitor, "RECHECK_INTERVAL_S_MIN", 0.0)
+    monkeypatch.setattr(monitor.ReachabilityMonitor, "_get_probe_addresses", get_addresses)
+    async with AsyncExitStack() as stack:
+        node = await stack.enter_async_context(open_libp2p_node(1, UNDIALABLE_SETTINGS))
+        helpers = [await stack.enter_async_context(open_libp2p_node(number)) for number in (2, 3, 4)]
+        for helper in helpers:
+            await connect_to(node, helper)
+        await poll_until(lambda: len(requests) == len(helpers))
+        before = requests[helpers[0].peer]
+        await poll_until(lambda: requests[helpers[0].peer] >= before + 3)
+        assert [requests[helper.peer] for helper in helpers[1:]] == [1, 1]
+        reached = "/ip4/127.0.0.1/tcp/9"
+        await poll_until(lambda: all(requests[helper.peer] > 1 for helper in helpers))
+        await poll_until(lambda: node.libp2p.report().nat.reachable == "yes")

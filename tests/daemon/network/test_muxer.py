@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass, replace
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import pytest
@@ -10,16 +11,19 @@ import trio.testing
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.network.connection.swarm_connection import SwarmConn
 from libp2p.peer.id import ID
+from libp2p.stream_muxer.yamux import yamux
 
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import SETTINGS, Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
+from contracts.relay_helpers import connect_to
 from coterie.network.addresses import Multiaddr
 from coterie.network.host.gating import REQUIRED_TRUST, Trust
 from coterie.network.messaging.frames import FRAMES_PROTOCOL
 from coterie.network.messaging.framing import StreamBroken, encode_frame, open_stream, write
+from coterie.network.transport import muxer
 from coterie.network.transport.connection import get_transport
-from coterie.network.transport.muxer import READ_AHEAD_BYTES, _ReadAhead
+from coterie.network.transport.muxer import READ_AHEAD_BYTES, YamuxConnection, _ReadAhead
 from coterie_protocols.stimuli import PeerConnected
 
 if TYPE_CHECKING:
@@ -78,6 +82,46 @@ async def test_ping_succeeds_and_updates_the_receive_time(nested: NestedConnecti
     before = transport.last_received_at
     assert await transport.ping(DEADLINE_S)
     assert transport.last_received_at > before
+
+
+async def test_concurrent_pings_all_succeed(nested: NestedConnections) -> None:
+    transport = get_transport(nested.inner.muxed_conn)
+
+    async def ping() -> None:
+        assert await transport.ping(DEADLINE_S)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ping)
+        nursery.start_soon(ping)
+
+
+async def test_rtt_is_right_if_the_response_arrives_before_the_write_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+    write_frame = YamuxConnection._write_frame
+
+    async def return_late(transport: Any, data: bytes) -> None:
+        await write_frame(transport, data)
+        if data[1:4] == bytes((yamux.TYPE_PING, 0, yamux.FLAG_SYN)):
+            await transport._muxed._ping_event.wait()
+
+    monkeypatch.setattr(YamuxConnection, "_write_frame", return_late)
+    started_at = trio.current_time()
+    async with open_libp2p_node(1) as node, open_libp2p_node(2) as other:
+        await connect_to(node, other)
+        await poll_until(lambda: node.libp2p.report().connections.paths[0].rtt_s)
+        assert node.libp2p.report().connections.paths[0].rtt_s < trio.current_time() - started_at
+
+
+async def test_recheck_measures_the_round_trip_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(muxer, "RTT_DELAY_S", inf)
+    settings = replace(SETTINGS, probe_timeout_s=DEADLINE_S, watchdog_interval_s=DEADLINE_S)
+    async with open_libp2p_node(1, settings) as node, open_libp2p_node(2) as other:
+        await connect_to(node, other)
+        times_s = [node.libp2p.report().connections.paths[0].rtt_s]
+        for _ in range(2):
+            await node.libp2p.recheck()
+            times_s.append(node.libp2p.report().connections.paths[0].rtt_s)
+        assert times_s[0] is None
+        assert len(set(times_s)) == 3
 
 
 async def test_aborting_the_inner_connection_keeps_the_outer_one(nested: NestedConnections) -> None:

@@ -62,7 +62,7 @@ async def test_reader_may_pause_with_a_grown_window(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.libp2p
 async def test_window_grows_although_a_ping_was_measured_too_short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """py-libp2p attributes a response to the latest ping, and starts the time only when the sender is scheduled."""
+    """py-libp2p attributes a response to the latest ping, although it may belong to an earlier one."""
     monkeypatch.setattr(YamuxConnection, "rtt_s", 1e-6)
     monkeypatch.setattr("libp2p.stream_muxer.yamux.yamux.Yamux.rtt", lambda _: 60.0)
     monkeypatch.setattr("coterie.network.transport.muxer.read_tcp_rtt_s_min", lambda _: 60.0)

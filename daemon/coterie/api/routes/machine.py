@@ -29,7 +29,7 @@ def build_check_router(checks: HealthChecks, network: NetworkReporter | None) ->
         `recheck` is as for /v1/network.
         """
         if recheck and network is not None:
-            await network.recheck_reachability()
+            await network.recheck()
         return build_json_response(checks.run_checks())
 
     return router

@@ -23,8 +23,8 @@ class NetworkReporter(Protocol):
         """Return the current state of all network components."""
         ...
 
-    async def recheck_reachability(self) -> None:
-        """Test again whether other peers can dial this one, unless they can. Wait only briefly for the result."""
+    async def recheck(self) -> None:
+        """Measure the round-trip time to each member, and repeat a failed reachability test. Wait only briefly."""
         ...
 
 
@@ -58,10 +58,10 @@ def build_network_router(build_view: Callable[[], NetworkView], reporter: Networ
     async def network(recheck: bool = False) -> Response:
         """Report whether and how other peers can reach this one, and suggest fixes if they cannot.
 
-        With `recheck`, an unreachable peer first repeats its test, which takes up to two seconds.
+        With `recheck`, first measure the round-trip times and repeat a failed test, which takes up to two seconds.
         """
         if recheck:
-            await reporter.recheck_reachability()
+            await reporter.recheck()
         return build_json_response(build_view())
 
     return router

@@ -34,7 +34,10 @@ SETTLE_S: Final = 1.0
 """The minimum age of a connection before probing, so that the peer's observed address is known."""
 PROBE_INTERVAL_S: Final = 900.0
 UNREACHABLE_PROBE_INTERVAL_S: Final = 60.0
-"""The first probe interval while unreachable. It is short because the user may be setting up port forwarding."""
+"""The first probe interval while unreachable. It is short because the user may be setting up port forwarding.
+
+It applies to one peer only. The others are asked as soon as that peer succeeds.
+"""
 RETRY_S: Final = 15.0
 """The first delay before retrying a peer that gave no result. The peer may have been busy, or may not know us yet."""
 RECHECK_INTERVAL_S_MIN: Final = 5.0
@@ -54,6 +57,8 @@ class _Probe:
     repetitions: int = 0
     """The number of earlier requests to the same peer for these addresses. Each doubles the interval."""
     has_result: bool = False
+    has_failed: bool = False
+    """Whether the result is that the peer could not reach any of the addresses."""
 
 
 class ReachabilityMonitor:
@@ -126,13 +131,17 @@ class ReachabilityMonitor:
 
     async def recheck(self) -> None:
         """Probe now and restart the backoff if this peer needs a relay, because the user may have forwarded a port."""
-        now = trio.current_time()
-        recent = {peer: probe for peer, probe in self._probes.items() if now - probe.at < RECHECK_INTERVAL_S_MIN}
-        if self.needs_relay and len(recent) < len(self._probes):
-            self._probes = recent
-            self._recheck_requested.set()
+        if self.needs_relay and self._restart_probes():
             with trio.move_on_after(RECHECK_WAIT_S_MAX):
                 await self._next_round_ended.wait()
+
+    def _restart_probes(self) -> bool:
+        """Make all probes due, except for very recent ones. Return whether there are any."""
+        now, count = trio.current_time(), len(self._probes)
+        self._probes = {peer: probe for peer, probe in self._probes.items() if now - probe.at < RECHECK_INTERVAL_S_MIN}
+        if len(self._probes) < count:
+            self._recheck_requested.set()
+        return len(self._probes) < count
 
     async def _run_probes(self) -> None:
         while True:
@@ -166,24 +175,24 @@ class ReachabilityMonitor:
     def _get_due_links(self) -> list[Link]:
         """Return the links to probe, members first. A probe is repeated periodically and after address changes."""
         now, addresses, node = trio.current_time(), self._get_probe_addresses(), self._node
-        due: list[Link] = []
-        for session in node.connections:
-            link = session.rank_links()[0]
-            is_trusted = node.is_member(link.peer) or link.peer in node.neighbors
-            probe = self._probes.get(link.peer)
-            is_due = (
-                probe is None or probe.addresses != addresses or now >= probe.at + self._get_probe_interval_s(probe)
-            )
-            if is_trusted and is_due and now - link.since >= SETTLE_S and self.is_external(link):
-                due.append(link)
+        links = [
+            link
+            for link in (session.rank_links()[0] for session in node.connections)
+            if node.is_member(link.peer) or link.peer in node.neighbors
+            if now - link.since >= SETTLE_S and self.is_external(link)
+        ]
+        links.sort(key=lambda link: not node.is_member(link.peer))
+        failed = (probe for link in links if (probe := self._probes.get(link.peer)) and probe.has_failed)
+        frequent = next(failed, None) if self.reachable == "no" else None
+        due = [
+            link
+            for link in links
+            if (probe := self._probes.get(link.peer)) is None
+            or probe.addresses != addresses
+            or now >= probe.at + _get_probe_interval_s(probe, is_frequent=probe is frequent)
+        ]
         self._probes = {peer: entry for peer, entry in self._probes.items() if now < entry.at + 2 * PROBE_INTERVAL_S}
-        return sorted(due, key=lambda link: not node.is_member(link.peer))
-
-    def _get_probe_interval_s(self, probe: "_Probe") -> float:
-        if probe.has_result and self.reachable != "no":
-            return PROBE_INTERVAL_S
-        first_s = UNREACHABLE_PROBE_INTERVAL_S if probe.has_result else RETRY_S
-        return compute_backoff(probe.repetitions, first_s, PROBE_INTERVAL_S)
+        return due
 
     async def _probe(self, link: Link) -> None:
         addresses = self._get_probe_addresses()
@@ -192,12 +201,14 @@ class ReachabilityMonitor:
         probe = self._probes[link.peer] = _Probe(trio.current_time(), addresses, repetitions)
         reached = await self._autonat.request_dial_back(link, addresses)
         is_member = self._node.is_member(link.peer)
-        probe.has_result = reached is not None
+        probe.has_result, probe.has_failed = reached is not None, reached == ""
         # A peer dials back only in the IP version of its connection, and routers filter each version separately.
         if reached is None or (not reached and ":" in link.host and self._expects_inbound_ipv4()):
             self._was_untestable |= is_member
         else:
             self._dial_backs.record(link.peer, reached, is_member, trio.current_time())
+        if reached and previous and previous.has_failed and self.reachable == "no":
+            self._restart_probes()  # The other peers' failures are probably outdated.
 
     def _expects_inbound_ipv4(self) -> bool:
         direct = (entry.address for entry in self._node.addresses.get_entries() if entry.source != "relayed")
@@ -247,6 +258,13 @@ class ReachabilityMonitor:
             f"[{entry.host}]:{entry.port}" if ":" in entry.host else f"{entry.host}:{entry.port}" for entry in endpoints
         )
         return NatReport(self.reachable, self._nat, len(self._dial_backs), observed)
+
+
+def _get_probe_interval_s(probe: _Probe, *, is_frequent: bool) -> float:
+    if probe.has_result and not is_frequent:
+        return PROBE_INTERVAL_S
+    first_s = UNREACHABLE_PROBE_INTERVAL_S if probe.has_result else RETRY_S
+    return compute_backoff(probe.repetitions, first_s, PROBE_INTERVAL_S)
 
 
 def _get_local_port(connection: SwarmConn) -> int | None:

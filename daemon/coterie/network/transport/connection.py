@@ -75,6 +75,10 @@ class TransportConnection(Protocol):
         """Send a ping and return whether any data arrives within `timeout_s`."""
         ...
 
+    async def measure_rtt(self, timeout_s: float) -> None:
+        """Update `rtt_s`, unless the peer takes longer than `timeout_s` to respond."""
+        ...
+
 
 def get_transport(muxed: "IMuxedConn") -> TransportConnection:
     """Return the transport set by `attach_transport`. Every connection in the swarm has one."""

@@ -33,8 +33,11 @@ READ_AHEAD_BYTES: Final = 256 * 1024
 WRITE_STALL_S: Final = 10.0
 """How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
-RTT_INTERVAL_S: Final = 120.0
-"""The interval between the pings that measure the round-trip time. They play no part in detecting failures."""
+RTT_DELAY_S: Final = 0.5
+"""The delay before the first measurement of the round-trip time, which the start of a connection would inflate."""
+RTT_INTERVAL_S: Final = 900.0
+"""The interval between measurements. They play no part in detecting failures, and users can request one at any time."""
+_PING: Final = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
 _ABORTED: Final = "the connection was aborted"
 _LIBRARY_WRITE: Final = yamux.YamuxStream.write
 
@@ -46,7 +49,7 @@ def patch_flow_control() -> None:
     window update for every read, and it reads length prefixes byte by byte. Each update costs a frame and a system
     call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
     """
-    patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES, RTT_MEASURE_INTERVAL=RTT_INTERVAL_S)
+    patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES)
     patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update, write=_write_data)
 
 
@@ -105,6 +108,7 @@ class YamuxConnection:
         patch(session, read=self._read, close=self._close)
         patch(session.conn, read_msg=self._receive)
         patch(muxed, _write_frame=self._write_frame, stream_buffers=_Buffers(self._check_buffer_limits))
+        patch(muxed, _measure_rtt_loop=self._measure_rtt_periodically)
         self._windows = WindowGrowth(muxed.stream_buffers)
         self._recorded_rtt_s = 0.0
         for layer in iter_layers(muxed):
@@ -146,14 +150,33 @@ class YamuxConnection:
 
     async def ping(self, timeout_s: float) -> bool:
         """Send a yamux ping, which takes 12 bytes each way and no new stream."""
-        header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
+        if self._received.is_set():  # Otherwise, another ping may be waiting for this event.
+            self._received = trio.Event()
+        return await self._ping_and_wait(self._received, timeout_s)
+
+    async def measure_rtt(self, timeout_s: float) -> None:
+        """Send a ping, and wait until its response has updated `rtt_s`."""
+        if self._muxed._ping_event.is_set():
+            patch(self._muxed, _ping_event=trio.Event())
+        await self._ping_and_wait(self._muxed._ping_event, timeout_s)
+
+    async def _ping_and_wait(self, response: trio.Event, timeout_s: float) -> bool:
         with trio.move_on_after(timeout_s), suppress(IOException):
-            received = self._received = trio.Event()
-            await self._write_frame(header)
-            patch(self._muxed, _ping_sent_time=trio.current_time())  # py-libp2p measures the RTT from this.
-            await received.wait()
+            await self._write_frame(_PING)
+            await response.wait()
             return True
         return False
+
+    async def _measure_rtt_periodically(self) -> None:
+        """Replaces py-libp2p's loop, which starts the time after the write, when the response may have been handled."""
+        delay_s = RTT_DELAY_S
+        while True:
+            with trio.move_on_after(delay_s):
+                await self._muxed.event_shutting_down.wait()
+                return
+            with suppress(IOException):
+                await self._write_frame(_PING)
+            delay_s = RTT_INTERVAL_S
 
     async def wait_for_frame(self) -> None:
         """Wait until the muxer has handled more input, such as a window update."""
@@ -184,7 +207,7 @@ class YamuxConnection:
     def _record_rtt(self) -> None:
         """Pass on a new round-trip time, but none below the kernel's, because that would stop all growth for good.
 
-        py-libp2p attributes a response to the latest ping, and a busy daemon starts the time late.
+        py-libp2p attributes a response to the latest ping, although it may belong to an earlier one.
         """
         if (rtt_s := self.rtt_s) != self._recorded_rtt_s:
             self._recorded_rtt_s = rtt_s
@@ -203,6 +226,8 @@ class YamuxConnection:
         async with self._muxed._write_lock:
             if self._aborted:
                 raise ConnectionClosedError(_ABORTED)
+            if data is _PING:
+                patch(self._muxed, _ping_sent_time=trio.current_time())  # py-libp2p measures the RTT from this.
             with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
                 self._write_scope = scope
                 await self._muxed.secured_conn.write(data)
