@@ -15,7 +15,7 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
-from coterie.network.path_advice import Member
+from coterie.network.path_advice import RELAY_HINT, Member
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict, find_limited_relays
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
@@ -327,7 +327,8 @@ def list_other_members(members: Sequence[MemberView]) -> list[Member]:
 def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckView]:
     """Report whether other members can connect. Problems are ignored while all members are connected."""
     if all_connected or verdict.reach in ("anywhere", "likely", "relayed"):
-        yield CheckView("network", "ok", verdict.how)
+        advice = f"; for members on other networks, {RELAY_HINT}" if verdict.reach == "nearby" else ""
+        yield CheckView("network", "ok", verdict.how + advice)
         return
     for trouble in verdict.troubles:
         yield CheckView("network", "warn", trouble.what, trouble.fix)

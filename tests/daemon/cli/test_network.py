@@ -85,6 +85,7 @@ def test_invite_warns_if_the_peer_is_only_locally_reachable(cli: Cli, network: F
     result = cli("invite")
     assert (result.code, result.out) == (0, "coterie-token\n")
     assert "currently reachable only from the local network" in result.err
+    assert "Run a relay" in " ".join(result.err.split())
 
 
 def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:

@@ -101,7 +101,8 @@ def test_failing_notification_targets_are_named_with_a_fix() -> None:
 
 def test_unreachability_is_ok_while_all_members_are_connected() -> None:
     closed = Verdict("nearby", "reachable only from the local network", (Trouble("closed", "open it"),))
-    assert [check.level for check in check_reachability(closed, all_connected=True)] == ["ok"]
+    [passed] = check_reachability(closed, all_connected=True)
+    assert (passed.level, '"Run a relay"' in passed.value) == ("ok", True)
     [failed] = check_reachability(closed, all_connected=False)
     assert (failed.level, failed.value, failed.fix) == ("warn", "closed", "open it")
 
