@@ -1,6 +1,7 @@
 """Helpers for relay tests with undialable nodes on loopback. Loopback is treated as the public internet."""
 
 from dataclasses import replace
+from math import inf
 from typing import Final
 
 import pytest
@@ -16,12 +17,15 @@ UNDIALABLE_SETTINGS: Final = replace(SETTINGS, announce=("/ip4/127.0.0.1/tcp/9",
 
 
 def speed_up_relaying(patch: pytest.MonkeyPatch) -> None:
-    """Shorten the delays of reachability checks, relay discovery and connection upgrades; treat loopback as public."""
+    """Shorten the delays of reachability checks, relay discovery and connection upgrades; treat loopback as public.
+
+    Replaced connections stay open, because closing one after a fixed time loses whatever a busy machine has not read.
+    """
     patch.setattr(monitor, "is_on_local_network", _is_never_local)
     patch.setattr(monitor, "SETTLE_S", 0.05)
     patch.setattr(monitor, "RETRY_S", 0.5)
     patch.setattr(service, "SETTLE_S", 0.5)
-    patch.setattr(service, "GRACE_S", 0.2)
+    patch.setattr(service, "GRACE_S", inf)
     for module in (monitor, reservations, service):
         patch.setattr(module, "POLL_INTERVAL_S", 0.05)
 

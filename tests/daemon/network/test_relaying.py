@@ -38,10 +38,26 @@ from coterie_protocols.sync.requests import BlobRequest, decode_request_untruste
 
 pytestmark = pytest.mark.libp2p
 
+MANY_CIRCUITS_SETTINGS = replace(UNDIALABLE_SETTINGS, connections_per_peer_max=SETTINGS.circuits_per_peer_max)
+"""For tests in which replaced circuits accumulate."""
+
 
 @pytest.fixture(autouse=True)
 def _fast_relaying(monkeypatch: pytest.MonkeyPatch) -> None:
     speed_up_relaying(monkeypatch)
+
+
+@pytest.fixture
+def may_upgrade(monkeypatch: pytest.MonkeyPatch) -> trio.Event:
+    """Keep connections relayed until the event is set. On loopback, hole punching succeeds at the first attempt."""
+    allowed, upgrade = trio.Event(), service.RelayedConnections._upgrade_to_direct
+
+    async def upgrade_when_allowed(*arguments: object) -> None:
+        await allowed.wait()
+        await upgrade(*arguments)
+
+    monkeypatch.setattr(service.RelayedConnections, "_upgrade_to_direct", upgrade_when_allowed)
+    return allowed
 
 
 async def send_frames(sender: Libp2pNode, receiver: Libp2pNode, frames: int) -> None:
@@ -55,7 +71,9 @@ async def send_frames(sender: Libp2pNode, receiver: Libp2pNode, frames: int) -> 
 
 
 @pytest.mark.parametrize("dial_lag_s", [0, 0.3], ids=["quick dial", "dial returns after the connection is visible"])
-async def test_direct_connection_replaces_the_relayed_one(dial_lag_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_direct_connection_replaces_the_relayed_one(
+    dial_lag_s: float, may_upgrade: trio.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def connected(table, network, conn) -> None:
         link = table.admit(conn)
         if link and link.route is Route.DIRECT and len(table.get_session(link.peer).links) > 1:
@@ -70,6 +88,8 @@ async def test_direct_connection_replaces_the_relayed_one(dial_lag_s: float, mon
             hidden.network.keep_connected(other.peer, other.network.addresses())
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(send_frames, other, hidden, 100)
+                await hidden.wait_until(lambda: bool(hidden.get_frames()))
+                may_upgrade.set()
                 await poll_until(lambda: not get_relayed_peers(other) and not get_relayed_peers(hidden))
                 await poll_until(lambda: _count_extra_connections(relay) == 0)
         await send_frames(hidden, other, 3)
@@ -114,7 +134,7 @@ async def test_circuit_is_renewed_before_it_expires(key: bytes | None, monkeypat
     monkeypatch.setattr(connection, "RENEWAL_FRACTION", 0.1)  # Leaves enough time on a busy machine.
     relaying, hidden = (
         replace(SETTINGS, circuit_s_max=10, network_key=key),
-        replace(UNDIALABLE_SETTINGS, network_key=key),
+        replace(MANY_CIRCUITS_SETTINGS, network_key=key),
     )
     async with (
         open_libp2p_node(1, relaying) as relay,
@@ -143,8 +163,8 @@ async def test_large_blob_is_resumed_across_limited_circuits(monkeypatch: pytest
     limited = replace(SETTINGS, circuit_bytes_max=256 * 1024)
     async with (
         open_libp2p_node(1, limited) as relay,
-        open_libp2p_node(2, UNDIALABLE_SETTINGS) as left,
-        open_libp2p_node(3, UNDIALABLE_SETTINGS) as right,
+        open_libp2p_node(2, MANY_CIRCUITS_SETTINGS) as left,
+        open_libp2p_node(3, MANY_CIRCUITS_SETTINGS) as right,
     ):
         await reserve(left, relay)
         await connect_to(right, left)
@@ -186,7 +206,9 @@ async def test_non_members_may_connect_but_not_reserve() -> None:
 
 
 async def test_non_members_may_reserve_when_relaying_for_anyone() -> None:
-    settings = replace(SETTINGS, relay_for="anyone", untrusted_s_max=0.5)
+    settings = replace(
+        SETTINGS, relay_for="anyone", untrusted_s_max=3600.0, watchdog_interval_s=0.05, ping_timeout_s=DEADLINE_S
+    )
     async with (
         open_libp2p_node(1, settings) as relay,
         open_hostile_peer(2) as non_member,
@@ -194,10 +216,15 @@ async def test_non_members_may_reserve_when_relaying_for_anyone() -> None:
         open_hostile_peer(4) as visitor,
     ):
         relay.non_members |= {non_member.peer, other.peer, visitor.peer}
-        assert (await send_hop_request(non_member, relay, HopMessage(type=HopMessage.RESERVE))).status == Status.OK
-        await poll_until(lambda: relay.libp2p.counters().connections == 1)
-        await send_hop_request(other, relay, HopMessage(type=HopMessage.RESERVE))
+        components = relay.libp2p.components
+        for peer in (non_member, other):
+            assert (await send_hop_request(peer, relay, HopMessage(type=HopMessage.RESERVE))).status == Status.OK
+        await poll_until(lambda: non_member.peer in components.neighbors and other.peer in components.neighbors)
+        for peer in (non_member, other):
+            components.connections.get_session(peer.peer).links[0].since -= settings.untrusted_s_max
         await visitor.dial(relay)
+        await poll_until(lambda: visitor.peer in relay.libp2p.connected())
+        components.connections.get_session(visitor.peer).links[0].since -= settings.untrusted_s_max
         await poll_until(lambda: relay.libp2p.counters().dropped.get("stranger stayed") == 1)
         assert relay.libp2p.connected() == {non_member.peer, other.peer}
 
@@ -305,7 +332,11 @@ async def test_relay_is_reserved_by_a_peer_that_is_reachable_only_over_ipv6() ->
         await poll_until(lambda: get_relays(node) == {relay.peer})
 
 
-async def test_byte_stream_outlives_the_replacement_of_its_relayed_connection() -> None:
+async def test_byte_stream_outlives_the_replacement_of_its_relayed_connection(
+    may_upgrade: trio.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "GRACE_S", 0.0)  # Only the stream keeps the connection open.
+
     async def echo(_: object, stream: trio.abc.HalfCloseableStream) -> None:
         async for data in stream:
             await stream.send_all(data)
@@ -321,12 +352,13 @@ async def test_byte_stream_outlives_the_replacement_of_its_relayed_connection() 
         assert (path.route, path.relay) == ("relayed", relay.peer)
         hidden.libp2p.streams.register("echo", echo)
         links = other.libp2p.components.connections.get_session(hidden.peer).links
-        relayed = links[0]
+        (relayed,) = links
+        (accepted,) = hidden.libp2p.components.connections.get_session(other.peer).links
         async with other.libp2p.streams.connect(hidden.peer, "echo") as stream:
             hidden.network.keep_connected(other.peer, other.network.addresses())
-            await poll_until(lambda: relayed.draining)
-            until = trio.current_time() + 3 * service.GRACE_S
-            while trio.current_time() < until:
+            may_upgrade.set()
+            await poll_until(lambda: relayed.draining and accepted.draining)
+            for _ in range(10):
                 await stream.send_all(b"x")
                 assert await stream.receive_some() == b"x"
         await poll_until(lambda: relayed not in links)
