@@ -106,10 +106,11 @@ def append_history(
 
     Return None outside git and for a subdirectory of a repository. Raise UserError on failure.
     """
-    if _query_git(repository, "rev-parse", "--show-prefix"):
+    inside, _, prefix = _query_git(repository, "rev-parse", "--is-inside-work-tree", "--show-prefix").partition("\n")
+    if prefix:
         return None
     commit_id = _query_git(repository, "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
-    branch = _query_git(repository, "symbolic-ref", "--quiet", "HEAD")
+    branch = _query_git(repository, "symbolic-ref", "--quiet", "HEAD") if ref is None or not commit_id else ""
     if not commit_id:
         if commit != "HEAD" or not branch:
             return None
@@ -129,7 +130,7 @@ def append_history(
         TemporaryFile(dir=staging_dir) as pack,
     ):
         recorder = WorkTreeRecorder(Path(staging_dir), value_files)
-        if _query_git(repository, "rev-parse", "--is-inside-work-tree") == "true":
+        if inside == "true":
             tree = recorder.record(repository, commit_id)
             refs[f"{COTERIE_REFS}{REMOTE}"], ancestors = _find_unpushed(repository, commit_id)
             if ref and not _is_pushed(repository, ref, commit_id):

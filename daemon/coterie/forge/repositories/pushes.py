@@ -5,6 +5,7 @@ Source: docs.github.com, "Webhook events and payloads", push; "Workflow syntax",
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -12,6 +13,7 @@ import trio
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.watch_list import PATH_CHARS_MAX, REFS_MAX
 from coterie.source.git.changes import COMMIT_FORMAT, COMMITS_MAX, NULL_SHA, PAYLOAD_COMMITS_MAX, parse_commit
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.workflow.model import Json
 
 EMPTY_TREE: Final = "4b825dc642cb6eb9a060e54bf8d69288fbee4904"
@@ -19,6 +21,10 @@ TAGS_PER_PUSH_MAX: Final = 3
 """If more tags than this appear at once, they trigger nothing: the repository's history was probably fetched."""
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
+CACHED_CHARS_MAX: Final = 256 * 1024
+
+_commit_texts = BoundedCache[tuple[Path, str], str](max_weight=CACHED_CHARS_MAX)
+"""Recently read commits. Reading one takes a Git process, and a push needs its head four times."""
 
 Refs = Mapping[str, str]
 """Commit IDs by ref name."""
@@ -112,5 +118,9 @@ async def _list_changed_paths(
 
 
 async def read_commit(repository: GitRepository, commit: str) -> dict[str, Json]:
-    """Return a commit in the format of event payloads."""
-    return parse_commit(await repository.run_git("log", "--max-count=1", f"--format={COMMIT_FORMAT}", commit, "--"))
+    """Return the commit with this ID in the format of event payloads."""
+    key = repository.git_dir, commit
+    if (text := _commit_texts.get(key)) is None:
+        text = await repository.run_git("log", "--max-count=1", f"--format={COMMIT_FORMAT}", commit, "--")
+        _commit_texts.put(key, text, len(text))
+    return parse_commit(text)
