@@ -5,8 +5,7 @@ Commands such as `npm config set --global` and `conda config --system` write int
 
 import os
 import re
-from collections.abc import Iterator
-from glob import escape, glob
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from coterie.sandbox.isolation.conda_logins import list_conda_files_with_logins
@@ -58,31 +57,46 @@ def find_token_files(settings: IsolationSettings, search_path: str, is_strict: b
     installations = prefixes if is_strict else prefixes - _SYSTEM_PREFIXES
     homes = get_user_homes()
     _, extra_dirs = find_toolchain_dirs(homes)
-    patterns = [f"{escape(directory)}/*" for directory in extra_dirs]
-    patterns += (f"{escape(str(cache))}/*/*/*" for cache in settings.tool_caches)
-    for _, root in find_toolchains(homes):
-        installations.add(root)
-        patterns += (f"{escape(root)}/{pattern}" for pattern in _INSTALLATIONS)
-    installations.update(path for pattern in patterns for path in glob(pattern))
-    installations |= {path for parent in installations for path in glob(f"{escape(parent)}/envs/*")}
+    roots = [root for _, root in find_toolchains(homes)]
+    installations.update(roots, _expand(extra_dirs, "*"), _expand(map(str, settings.tool_caches), "*/*/*"))
+    installations.update(*(_expand(roots, pattern) for pattern in _INSTALLATIONS))
+    installations.update(_expand(installations, "envs/*"))
     files = {os.path.realpath(file) for path in installations for file in _list_token_files(path)}
     listed = set[str]() if is_strict else set(map(os.path.realpath, settings.shown))
     listed_records = tuple(f"{path}/" for path in listed if os.path.basename(path) in ("conda-meta", "pkgs"))
     return tuple(sorted(file for file in files - listed if not file.startswith(listed_records)))
 
 
+def _expand(directories: Iterable[str], pattern: str) -> list[str]:
+    """Return the paths that match a pattern of names and asterisks. `glob` takes twice as long, before every job."""
+    paths = list(directories)
+    for part in pattern.split("/"):
+        paths = [
+            f"{path}/{name}"
+            for path in paths
+            for name in (_list_names(path) if part == "*" else (part,))
+            if not name.startswith(".")
+        ]
+    return paths
+
+
+def _list_names(directory: str) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except OSError:
+        return []
+
+
 def _list_token_files(installation: str) -> Iterator[str]:
     """Yield the token files of one installation."""
-    try:
-        names = set(os.listdir(installation))
-    except OSError:
+    if not (names := set(_list_names(installation))):
         return
     if not names.isdisjoint(("conda-meta", "pkgs")):
         yield from list_conda_files_with_logins(installation)
     for name, pattern in _FILES.items():
         if name.partition("/")[0] in names:
             path = f"{installation}/{name}"
-            files = glob(f"{escape(path)}/*", include_hidden=True) if os.path.isdir(path) else [path]
+            files = [f"{path}/{entry}" for entry in _list_names(path)] if os.path.isdir(path) else [path]
             yield from (file for file in files if os.path.isfile(file) and _contains(file, pattern))
 
 
