@@ -111,15 +111,17 @@ async def _execute(
     on_warning: Callable[[str], None],
     debugger: "TerminalDebugger | None",
 ) -> RunMachine:
-    work = build_run_work(prepared, run, _pack_source(prepared, run, on_warning), labels)
-    running = WorkflowRun(replace(work, debugger=debugger), jobs, LocalRunRecorder(run, reporter, unix_ms))
-    async with trio.open_nursery() as nursery, jobs.supervisors.hold():
-        nursery.start_soon(_handle_signals, running, nursery.cancel_scope)
-        if debugger is not None:
-            nursery.start_soon(debugger.offer_jobs)
-        labels.sandbox_labels = (await jobs.find_isolation()).labels
-        await running.run()
-        nursery.cancel_scope.cancel()
+    async with jobs.supervisors.hold():  # the fork server starts while the tree is packed
+        work = build_run_work(prepared, run, _pack_source(prepared, run, on_warning), labels)
+        running = WorkflowRun(replace(work, debugger=debugger), jobs, LocalRunRecorder(run, reporter, unix_ms))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_handle_signals, running, nursery.cancel_scope)
+            if debugger is not None:
+                nursery.start_soon(debugger.offer_jobs)
+            labels.sandbox_labels = (await jobs.find_isolation()).labels
+            await jobs.prepare_network()
+            await running.run()
+            nursery.cancel_scope.cancel()
     in_order = sorted(running.machine.iter_jobs(), key=lambda job: job.order)
     run.jobs = {job.id: run.jobs[job.id] for job in in_order if job.id in run.jobs}
     return running.machine

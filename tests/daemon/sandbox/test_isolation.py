@@ -362,11 +362,14 @@ async def test_walled_declines_jobs_if_no_sandbox_works(tmp_path: Path) -> None:
             await harness.run(harness.make_task(make_single_job_workflow("- run: touch ran")))
 
 
-async def test_later_sandbox_failure_releases_the_task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("cgroup_file", ["/nonexistent/cgroup.procs", "/dev/full"])
+async def test_later_sandbox_failure_releases_the_task(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroup_file: str
+) -> None:
     harness = make_harness(tmp_path, "walled")
     async with harness.jobs.prepare():
-        missing_group = ControlGroup(procs_files=("/nonexistent/cgroup.procs",))
-        monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(missing_group))
+        broken_group = ControlGroup(procs_files=(cgroup_file,))
+        monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(broken_group))
         with pytest.raises(IsolationFailed):
             await harness.run(harness.make_task(make_single_job_workflow("- run: touch ran")))
 

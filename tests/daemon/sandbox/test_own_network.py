@@ -229,6 +229,8 @@ from coterie.sandbox.processes.system_calls import CLONE_NEWNET
 network = PrivateNetwork(shutil.which("slirp4netns"), [], [])
 unshare(CLONE_NEWNET)
 network.connect()
+network.activate()
+network.wait_until_active()
 END
 mountpoint $PWD/below
 """
@@ -249,6 +251,7 @@ from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
 program, directory = sys.argv[1:]
 enter_network(network := PrivateNetwork(program, [], [directory]))
+network.activate()
 own, layers = f"{directory}/own", f"{directory}/layers"
 enter_sandbox(own, f"{own}/tmp", [], [directory], network=True, private_network=network, layers_dir=layers)
 print(os.geteuid(), *(name for _, name in socket.if_nameindex()))

@@ -180,12 +180,16 @@ class JobRunner:
         """
         async with self.supervisors.hold():
             isolation, self._expects_more_jobs = await self.find_isolation(), True
-            await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
+            await self.prepare_network()
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
                 nursery.start_soon(keep_stores_clean, self.image_dir)
                 yield isolation
                 nursery.cancel_scope.cancel()
+
+    async def prepare_network(self) -> None:
+        """Start to set up the private network of the next job, if the isolation has been detected."""
+        await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
 
     async def clean(self, now_s: float) -> int:
         """Kill the processes and remove the files that an earlier daemon left behind. `now_s` is the Unix time.
@@ -248,7 +252,7 @@ class JobRunner:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
         if self._expects_more_jobs:
-            await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
+            await self.prepare_network()
         return outcome
 
     async def _run_steps(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:

@@ -26,7 +26,7 @@ import time
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.limits import LimitEnforcer
 from coterie.sandbox.processes.masking import list_private_paths
-from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
+from coterie.sandbox.processes.namespaces import create_shifted_root, enter_network, enter_sandbox
 from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.process_table import (
@@ -40,6 +40,7 @@ from coterie.sandbox.processes.process_table import (
     try_signal,
 )
 from coterie.sandbox.processes.shared_memory import isolate_shared_memory
+from coterie.sandbox.processes.shifted_root import ShiftedRoot
 from coterie.sandbox.processes.supervisor import (
     ENGINE_FD,
     KILL_POLL_MS,
@@ -203,10 +204,11 @@ def _supervise(channel: int, network: NetworkPlan | None) -> None:
     try:
         os.dup2(channel, ENGINE_FD, inheritable=False)
         close_descriptors(ENGINE_FD + 1)
-        engine, private_network, failure = socket.socket(fileno=ENGINE_FD), None, None
+        engine, private_network, shifted_root, failure = socket.socket(fileno=ENGINE_FD), None, None, None
         try:
             if network is not None:
                 enter_network(private_network := PrivateNetwork(*network[:-1]), network[-1])
+                shifted_root = create_shifted_root(network[-1])
         except OSError as error:
             failure = error
         data, ancillary, _, _ = engine.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(array.array("i").itemsize))
@@ -218,7 +220,7 @@ def _supervise(channel: int, network: NetworkPlan | None) -> None:
         try:
             if failure is not None:
                 raise failure
-            limits = confine(private_network, *marshal.loads(data))
+            limits = confine(private_network, shifted_root, *marshal.loads(data))
             deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
             engine.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
@@ -234,6 +236,7 @@ def _supervise(channel: int, network: NetworkPlan | None) -> None:
 
 def confine(
     private_network: PrivateNetwork | None,
+    shifted_root: ShiftedRoot | None,
     level: str,
     job_dir: str,
     tmp: str,
@@ -261,10 +264,13 @@ def confine(
     may open. For the remaining arguments, see `Confinement`. Raise OSError on failure.
     """
     os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
-    for cgroup_file in cgroup_files:
-        for pid in (0, *(private_network.helper_pids if private_network else ())):
+    if private_network:
+        assert level == "bwrap", "only `enter_sandbox` waits for the network and the cgroups"
+        private_network.activate(cgroup_files)
+    else:
+        for cgroup_file in cgroup_files:
             with open(cgroup_file, "w") as file:
-                file.write(str(pid))
+                file.write("0")
     _, memory, *_ = limits
     enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
     layers: list[int] = []
@@ -287,6 +293,7 @@ def confine(
                 allows_setuid=not is_strict,
                 account=account,
                 layers_dir=layers_dir,
+                shifted_root=shifted_root,
             )
             layers.append(layers_fd)
             pin_proc()

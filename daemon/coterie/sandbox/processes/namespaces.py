@@ -88,6 +88,11 @@ def enter_network(private_network: PrivateNetwork, subordinate: SubordinateIds =
     private_network.connect()
 
 
+def create_shifted_root(subordinate: SubordinateIds) -> ShiftedRoot | None:
+    """Return the user namespace for a job, if this process is root and the job has subordinate IDs."""
+    return ShiftedRoot(subordinate) if subordinate and os.geteuid() == 0 else None
+
+
 def _enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
     if os.geteuid() == 0:
         unshare(flags)
@@ -117,6 +122,7 @@ def enter_sandbox(
     *,
     layers_dir: str,
     account: str = "",
+    shifted_root: ShiftedRoot | None = None,
 ) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -124,9 +130,10 @@ def enter_sandbox(
     inside `hidden` ones, and a hidden directory inside a shown one stays hidden. Paths must be absolute and free of
     symlinks.
 
-    `memory` is the job's memory limit. A `private_network` must have been entered with `enter_network`. `overlay_dirs`
-    are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs become
-    the job's users. With them, `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
+    `memory` is the job's memory limit. A `private_network` must have been entered with `enter_network`, and activated.
+    `overlay_dirs` are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`.
+    `subordinate` IDs become the job's users, in `shifted_root` if that was created in advance. With them,
+    `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
     `aliases` pairs directories with additional paths to mount them on.
     `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing,
     empty or redacted. `masked` directories are writable, and empty except for the `shown` paths inside them.
@@ -135,13 +142,12 @@ def enter_sandbox(
     the caller can measure them. `account` is the line of /etc/passwd for the job's user.
     """
     is_root = os.geteuid() == 0
-    if private_network:
-        private_network.activate()
-    else:
+    if not private_network:
         _enter_namespaces(0 if network else CLONE_NEWNET, subordinate)
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
-    shifted_root = ShiftedRoot(subordinate) if is_root and subordinate else None
+    if shifted_root := shifted_root or create_shifted_root(subordinate):
+        shifted_root.shift_files()
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
     devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     os.makedirs(layers_dir, 0o700, exist_ok=True)
@@ -162,7 +168,7 @@ def enter_sandbox(
     )
     if private_network:
         private_network.wait_until_active()
-    _fork_init(private_network.helper_pids[:1] if private_network else [])
+    _fork_init([private_network.helper_pid] if private_network else [])
     if shifted_root:
         shifted_root.enter()
     elif is_root:

@@ -6,8 +6,9 @@ to the job. It also maintains either the firewall of the strict sandbox or the d
 processes are in the job's cgroups and exit with the supervisor.
 
 The supervisor first sends descriptors for its user and network namespaces, followed by the sockets for the diversion.
-Its second message says that the job is starting. The reply to each is the PID of slirp4netns or an error message. The
-supervisor then sends sockets that listen in the job's network, each with the host port to forward to.
+Its second message says that the job is starting, and has its PID and descriptors for the job's `cgroup.procs` files.
+The only reply, to the second message, is ACTIVE_REPLY or an error message. The supervisor then sends sockets that
+listen in the job's network, each with the host port to forward to.
 """
 
 import errno
@@ -25,7 +26,7 @@ from coterie.sandbox.processes.firewall import Firewall
 from coterie.sandbox.processes.job_rules import JobRules
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.machine_ports import MachinePorts
-from coterie.sandbox.processes.network_config import TUN_DEVICE, FirewallConfig
+from coterie.sandbox.processes.network_config import ACTIVE_REPLY, TUN_DEVICE, FirewallConfig
 from coterie.sandbox.processes.socket_copy import copy_until_eof
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_REC, MS_SLAVE, mount, unshare
 
@@ -57,6 +58,7 @@ def serve(
         return
     namespaces, listeners = descriptors[:2], list[tuple[socket.socket, Connector]]()
     rules: Firewall | MachinePorts | None = None
+    slirp: subprocess.Popen[bytes] | OSError
     try:
         if firewall_config:
             rules = Firewall(JobRules(firewall_config[0], namespaces), firewall_config[1])
@@ -65,18 +67,22 @@ def serve(
             families: list[int] = [listener.family for listener in diverted]
             rules = MachinePorts(JobRules(divert_program, namespaces), job_kernel, families)
             listeners = [(listener, partial(_connect_diverted, rules)) for listener in diverted]
-        if rules:
-            rules.update()
-        slirp = _start_slirp(program, namespaces, shown, hidden)
-        supervisor.send(str(slirp.pid).encode())
-        if not supervisor.recv(_MESSAGE_BYTES_MAX):
+        slirp = _start_slirp(program, namespaces, shown, hidden, rules)
+    except OSError as error:
+        slirp = error  # the supervisor reads no reply before its job starts
+    try:
+        message, cgroups, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, _DESCRIPTORS_MAX)
+        if not message:
             return
+        if isinstance(slirp, OSError):
+            raise slirp
         if slirp.poll() is not None:
             raise OSError(errno.ESRCH, "it has exited")
+        _join_cgroups(cgroups, (marshal.loads(message), os.getpid(), slirp.pid))
         if rules:
             rules.update()
             threading.Thread(target=rules.follow_changes, daemon=True).start()
-        supervisor.send(str(slirp.pid).encode())
+        supervisor.send(ACTIVE_REPLY)
     except (BrokenPipeError, ConnectionResetError):
         return  # a spare supervisor was discarded
     except OSError as error:
@@ -94,8 +100,20 @@ def serve(
         listeners = [(socket.socket(fileno=descriptors[0]), partial(_connect_to_port, marshal.loads(message)))]
 
 
-def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: list[str]) -> "subprocess.Popen[bytes]":
-    """Start slirp4netns and wait until it is ready. Raise OSError on failure."""
+def _join_cgroups(descriptors: list[int], pids: tuple[int, ...]) -> None:
+    try:
+        for descriptor in descriptors:
+            for pid in pids:
+                os.write(descriptor, str(pid).encode())
+            os.close(descriptor)
+    except OSError as error:
+        raise OSError(error.errno, f"cannot join the job's cgroups: {error.strerror}") from error
+
+
+def _start_slirp(
+    program: str, namespaces: list[int], shown: list[str], hidden: list[str], rules: Firewall | MachinePorts | None
+) -> "subprocess.Popen[bytes]":
+    """Start slirp4netns, install the rules meanwhile, and wait until it is ready. Raise OSError on failure."""
     user_namespace, net_namespace = namespaces
     options = ["--configure", "--mtu=65520", "--enable-ipv6", "--disable-host-loopback", "--enable-seccomp"]
     if os.geteuid() == 0:
@@ -121,6 +139,8 @@ def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: 
     )
     for descriptor in (*inherited, errors_writer):
         os.close(descriptor)
+    if rules:
+        rules.update()
     if not select.select([ready], [], [], READY_S_MAX)[0]:
         raise OSError(errno.ETIMEDOUT, f"not ready after {READY_S_MAX} s")
     if os.read(ready, 1):

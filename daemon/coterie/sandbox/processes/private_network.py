@@ -9,6 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from coterie.sandbox.processes.network_config import (
+    ACTIVE_REPLY,
     DIVERSION_ADDRESSES,
     DIVERSION_PORT,
     NAME_SERVER,
@@ -42,13 +43,13 @@ class PrivateNetwork:
         self._program = program
         self._diverts = divert_program is not None
         self._channel, helper_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.helper_pids = [os.fork()]
-        if self.helper_pids == [0]:
+        self.helper_pid = os.fork()
+        if self.helper_pid == 0:
             _run_network_helper(helper_socket.detach(), program, shown, hidden, firewall, divert_program)
         helper_socket.close()
 
     def connect(self) -> None:
-        """Connect this process's empty network namespace to the outside. Raise OSError on failure."""
+        """Ask the helper to connect this process's empty network namespace to the outside."""
         if os.path.exists(_IPV6_SYSCTLS):
             for name in _IPV6_DELAYS:
                 with open(f"{_IPV6_SYSCTLS}/conf/default/{name}", "w") as file:
@@ -58,22 +59,24 @@ class PrivateNetwork:
         self._send(b"connect", descriptors)
         for descriptor in descriptors:
             os.close(descriptor)
-        self.helper_pids.append(self._receive())
 
-    def activate(self) -> None:
-        """Ask the helper to bring the rules up to date, because a job is about to start."""
-        self._channel.send(b"activate")
+    def activate(self, cgroup_files: Sequence[str] = ()) -> None:
+        """Ask the helper to bring the rules up to date, because a job is about to start.
+
+        It also moves this process and the network's processes into the job's cgroups. The kernel makes whoever does
+        that wait for about as long as the job's mounts take.
+        """
+        descriptors = [os.open(path, os.O_WRONLY | os.O_CLOEXEC) for path in cgroup_files]
+        self._send(marshal.dumps(os.getpid()), descriptors)
+        for descriptor in descriptors:
+            os.close(descriptor)
 
     def wait_until_active(self) -> None:
-        """Raise OSError if the network has failed since `connect`."""
-        self._receive()
-
-    def _receive(self) -> int:
+        """Wait for the helper to complete `connect` and `activate`. Raise OSError if it has failed."""
         reply = self._channel.recv(_MESSAGE_BYTES_MAX)
-        if not reply.isdigit():
+        if reply != ACTIVE_REPLY:
             reason = reply.decode("utf-8", "replace") or "the network helper has exited"
             raise OSError(errno.ENETUNREACH, reason, self._program)
-        return int(reply)
 
     def open_port(self, port: int, job_port: int) -> None:
         """Forward `job_port` in the job's network to `port` on the host's 127.0.0.1. Raise OSError on failure."""
@@ -86,7 +89,8 @@ class PrivateNetwork:
             listener.close()
 
     def _send(self, message: bytes, descriptors: list[int]) -> None:
-        self._channel.sendmsg([message], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))])
+        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
+        self._channel.sendmsg([message], rights)
 
 
 def _open_diversion_sockets() -> list[int]:

@@ -26,13 +26,17 @@ _KERNEL_DIRS = ("/proc", "/sys", "/dev")
 
 
 class ShiftedRoot:
-    """The user namespace of one job. Create it in a private mount namespace, before making any mount for the job."""
+    """The user namespace of one job."""
 
     def __init__(self, subordinate: SubordinateIds) -> None:
         first_user, first_group, count = subordinate
         self._namespace = create_user_namespace([f"0 {first_user} {count}"], [f"0 {first_group} {count}"])
+        self._root_ids = first_user, first_group
+
+    def shift_files(self) -> None:
+        """Give root's files to the job. Call this in a private mount namespace, before making any mount for the job."""
         self._replace_mounts()
-        set_file_system_ids(first_user, first_group)
+        set_file_system_ids(*self._root_ids)
 
     def enter(self) -> None:
         """Become root of the namespace, and lose all privileges outside it."""
