@@ -45,7 +45,7 @@ BENCHES: Final = {
     "start": "submit to first step",
     "first_step": "submit to first step, compared with 0.2.0",
     "job_start": "the start of a sandboxed job, compared with 0.3.0",
-    "webhook": "a webhook to the first step",
+    "webhook": "a webhook to the first step, compared with 0.3.0",
     "steps": "a job's steps compared with their bare shells",
     "reports": "finding and reading JUnit reports",
     "alone": "a run without a daemon, compared with act",
