@@ -233,6 +233,8 @@ async def test_a_jobs_commit_closes_only_the_issues_of_its_repository(tmp_path, 
         signer = {"name": "x fixes acme/tracker#1 y", "email": "x@example.org"}
         file = {"content": "eAo=", "signoff": True, "committer": signer}
         assert (await job.call_api("POST", "/repos/acme/widget/contents/a", file)).status_code == 403
+        file["committer"] = {"Name": signer["name"], "email": signer["email"]}  # Gitea ignores the case of keys
+        assert (await job.call_api("POST", "/repos/acme/widget/contents/b", file)).is_success
         file = {"content": "eAo=", "message": "Fixes acme/tracker#1", "new_branch": "topic"}
         gitea.request("POST", "/repos/acme/widget/contents/a", file)
         pushed = await job.run_in_checkout("git fetch -q origin topic && git push origin FETCH_HEAD:main")

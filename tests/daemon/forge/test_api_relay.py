@@ -394,3 +394,34 @@ async def test_a_write_whose_check_got_an_unreadable_answer_is_not_reported_as_d
     async with open_job(tmp_path, WRITE_ALL, documents={"/branches/data": []}) as (job, received):
         response = await job.call_api("PUT", "/repos/acme/app/contents/data", {"branch": "data"})
     assert (response.status_code, {request.method for request in received}) == (502, {"GET"})
+
+
+async def test_the_forge_gets_only_the_checked_fields_of_a_commits_author(tmp_path):
+    person = {"name": "ada", "email": "ada@example.org", "date": "2026-01-01T00:00:00Z"}
+    file = {"branch": "topic", "author": {**person, "NAME": "x"}, "committer": {"Name": "Fixes acme/other#1"}}
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        assert (await job.call_api("PUT", "/repos/acme/app/contents/a", file)).is_success
+    [request] = (request for request in received if request.method == "PUT")
+    assert json.loads(request.content) == {"branch": "topic", "author": person, "committer": {}}
+
+
+@pytest.mark.parametrize(
+    ("sent", "forwarded"),
+    [
+        ("Application/X-WWW-Form-URLEncoded; charset=utf-8", "application/octet-stream"),
+        ("", "application/octet-stream"),
+        ("application/zip", "application/zip"),
+    ],
+)
+async def test_an_asset_is_never_forwarded_as_a_form(tmp_path, sent, forwarded):
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        await job.call_api("POST", "/repos/acme/app/releases/1/assets?name=a", "&sudo=root", **{"content-type": sent})
+    assert [request.headers.get("content-type") for request in received] == [forwarded]
+
+
+async def test_no_spelling_or_field_of_a_request_crosses_between_permissions(tmp_path):
+    async with open_job(tmp_path, {"contents": "read"}) as (job, received):
+        assert "`pull-requests: read`" in (await job.call_api("GET", "/repos/acme/app/commits/ABC/pull")).text
+    async with open_job(tmp_path / "other", {"pull-requests": "write"}) as (job, received):
+        converted = await job.call_api("POST", "/repos/acme/app/pulls", {"head": "topic", "base": "main", "issue": 1})
+    assert ("`issues: write`" in converted.text, received) == (True, [])

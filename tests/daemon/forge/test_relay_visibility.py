@@ -157,6 +157,26 @@ async def test_graphql_hides_pending_reviews_from_a_read_only_token(tmp_path):
     assert b"coterieState: state" in received[0].content
 
 
+async def test_graphql_shows_neither_references_nor_descriptions_of_other_repositories(tmp_path):
+    def build_query(fields):
+        return {"query": f'{{ repository(owner: "acme", name: "app") {{ issueOrPullRequest {{ {fields} }} }} }}'}
+
+    nodes = [{"url": name, "coterieRepository": {"nameWithOwner": name}} for name in ("acme/app", "acme/SECRET")]
+    async with open_job(tmp_path, READ_ALL, {"/graphql": {"nodes": nodes}}) as (job, received):
+        for name in ("closingIssuesReferences", "closedByPullRequestsReferences"):
+            response = await job.call_api("POST", "/graphql", build_query(f"{name} {{ edges {{ node {{ url }} }} }}"))
+            assert response.json() == {"nodes": [{"url": "acme/app"}]}
+            assert b"coterieRepository: repository" in received[-1].content
+        for fields, is_allowed in (
+            ("headRepository { description }", False),
+            ("closingIssuesReferences { nodes { title } }", False),
+            ("issueType { issues { totalCount } }", False),
+            ("issueType { id name description color }", True),
+        ):
+            response = await job.call_api("POST", "/graphql", build_query(fields))
+            assert ("errors" not in response.json()) == is_allowed, fields
+
+
 async def test_a_job_sees_the_custom_properties_of_its_repository(tmp_path):
     repository = {"full_name": "acme/app", "custom_properties": {"tier": "1"}}
     async with open_job(tmp_path, READ_ALL, {"": repository}) as (job, _):

@@ -84,8 +84,10 @@ class ApiRelay:
             return build_json_response((await self.rules.create_api().get(url)).json_object())
         if route.kind == "lookup":
             return await self._look_up_pull_request(path.removeprefix("/pulls/"))
-        if route.level == "read" or route.kind == "asset":
+        if route.level == "read":
             return await forward()
+        if route.kind == "asset":
+            return await forward(headers={**_WHOLE_ANSWER, "content-type": _get_asset_type(request)})
         body = await _read_fields(request)
 
         async def send(checked: Fields) -> Response:
@@ -185,6 +187,12 @@ class ApiRelay:
         send = partial(self.rules.create_api().send, method, url, fields)
         response = await EditRecorder(self.rules).commit(fields["branch"], send)
         return build_json_response(response.json_object(), response.status)
+
+
+def _get_asset_type(request: HttpRequest) -> str:
+    """Return the media type of an upload. A forge would read the body of a form as parameters, such as `sudo`."""
+    given = request.headers.get("content-type", "")
+    return given if given and "x-www-form-urlencoded" not in given.lower() else "application/octet-stream"
 
 
 async def _read_fields(request: HttpRequest) -> dict[str, Any] | list[str]:

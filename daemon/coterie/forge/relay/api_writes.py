@@ -34,7 +34,7 @@ Fields = Mapping[str, Any]
 
 PARENTS_MAX: Final = 8
 _REVIEW_EVENTS: Final = ("", "COMMENT", "REQUEST_CHANGES", "PENDING")
-_FILE_KEYS: Final = ("message", "content", "sha", "author", "committer", "dates", "signoff")
+_FILE_KEYS: Final = ("message", "content", "sha", "dates", "signoff")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,10 +85,10 @@ class WriteChecker:
         branch = _get_text(fields, "branch").removeprefix(BRANCH) or self.rules.grant.repository.default_branch
         await self.rules.require_unprotected(RefUpdate(BRANCH + require_plain_name(branch, "branch"), "-", "-"))
         # The default message has the path, and `signoff` appends a name and an address.
-        signers = [person for key in ("author", "committer") if isinstance(person := fields.get(key), dict)]
-        signatures = [f"{_get_text(person, 'name')} <{_get_text(person, 'email')}>" for person in signers]
+        people = {key: _read_person(fields, key) for key in ("author", "committer") if fields.get(key)}
+        signatures = [f"{person.get('name', '')} <{person.get('email', '')}>" for person in people.values()]
         await self.rules.check_messages("\n".join((file, _get_text(fields, "message"), *signatures)))
-        return {**{key: fields[key] for key in _FILE_KEYS if key in fields}, "branch": branch}
+        return {**{key: fields[key] for key in _FILE_KEYS if key in fields}, **people, "branch": branch}
 
     async def _check_ref(self, method: str, path: str, fields: Fields) -> Fields:
         ref = _get_text(fields, "ref") if method == "POST" else path.removeprefix("/git/")
@@ -157,6 +157,8 @@ class WriteChecker:
         branch, head_repository = find_own_branch(_get_text(fields, "head"), name), _get_text(fields, "head_repo")
         if branch is None or head_repository.lower() not in ("", name.lower(), name.lower().partition("/")[2]):
             raise RelayError(f"the job's token can open pull requests only from branches of {name}, not from forks")
+        if fields.get("issue"):  # GitHub turns that issue into the pull request
+            grant.require("issues", "write")
         checked = {key: value for key, value in self._check_base(fields).items() if key != "head_repo"}
         checked["head"] = branch = require_plain_name(branch.removeprefix(BRANCH), "branch")
         with (await self.rules.create_api().get(f"/repos/{name}/branches/{quote(branch)}")).read() as document:
@@ -213,6 +215,13 @@ def _get_text(fields: Fields, key: str) -> str:
     if not isinstance(value, str):
         raise RelayError(f"`{key}` must be a string", 422)
     return value.strip()
+
+
+def _read_person(fields: Fields, key: str) -> dict[str, str]:
+    """Return a commit's author or committer. Other keys are dropped, because Gitea would accept `Name` for `name`."""
+    if not isinstance(person := fields[key], dict):
+        raise RelayError(f"`{key}` must be an object", 422)
+    return {name: _get_text(person, name) for name in ("name", "email", "date") if name in person}
 
 
 def _get_flag(fields: Fields, key: str, default: bool) -> bool:

@@ -7,7 +7,7 @@ lead elsewhere opens the *identity* scope, in which only names and IDs can be re
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, get_args
 
 from graphql import (
     FieldNode,
@@ -22,17 +22,21 @@ from graphql import (
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-Scope = Literal[
-    "repository", "identity", "commits", "releases", "release", "reviews", "review", "items", "item", "pulls", "pull"
+RepositoryScope = Literal[
+    "repository", "commits", "releases", "release", "reviews", "review", "items", "item", "pulls", "pull"
 ]
 """The last eight are the parts of the repository scope whose answers are filtered, as a list or one by one: releases,
 reviews, items that can be either an issue or a pull request, and pull requests that may belong elsewhere. In `commits`,
 the author is a line of the commit and not an account."""
+IdentityScope = Literal["identity", "references", "reference", "issue-type"]
+"""References are linked issues and pull requests, of which those in other repositories are filtered out."""
+Scope = RepositoryScope | IdentityScope
 _ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {
     "releases": "release",
     "reviews": "review",
     "items": "item",
     "pulls": "pull",
+    "references": "reference",
 }
 _STATE_MARK: Final = "coterieState"
 _DRAFT_MARK: Final = "coterieIsDraft"
@@ -73,15 +77,21 @@ _COMMIT_FIELDS: Final = _split("history commit mergeCommit potentialMergeCommit 
 _SECRET_VALUES: Final = _split("tempCloneToken")
 _LINKS: Final = _split(
     "owner repository author user users assignees assignedActors assignableUsers suggestedActors "
-    "headRef headRepository headRepositoryOwner mergedBy enabledBy reviewRequests closingIssuesReferences "
-    "closedByPullRequestsReferences issueType creator"
+    "headRef headRepository headRepositoryOwner mergedBy enabledBy reviewRequests creator"
 )
+_LINK_SCOPES: Final[Mapping[str, Scope]] = {
+    **dict.fromkeys(_LINKS, "identity"),
+    "closingIssuesReferences": "references",
+    "closedByPullRequestsReferences": "references",
+    "issueType": "issue-type",
+}
 """The fields that open the identity scope."""
 _IDENTITY_FIELDS: Final = _PAGING_FIELDS | _split("owner repository user organization requestedReviewer")
 _IDENTITY_VALUES: Final = _split(
-    "__typename id databaseId login name nameWithOwner slug number url totalCount hasNextPage endCursor "
-    "description color avatarUrl"
+    "__typename id databaseId login name nameWithOwner slug number url totalCount hasNextPage endCursor avatarUrl"
 )
+_ISSUE_TYPE_VALUES: Final = _IDENTITY_VALUES | _split("description color")
+"""Elsewhere, a description could be that of a private repository."""
 _OMITTED: Final = _split("branchProtectionRule parent projectCards subIssues blockedBy blocking")
 """Fields that `gh` requests by default, and that show settings or may belong to other repositories."""
 
@@ -126,7 +136,7 @@ class SelectionChecker:
             return FieldNode(alias=NameNode(value=_DRAFT_MARK), name=NameNode(value="isDraft"), arguments=())
         if scope == "review":
             return FieldNode(alias=NameNode(value=_STATE_MARK), name=NameNode(value="state"), arguments=())
-        if scope == "pull":
+        if scope in ("pull", "reference"):
             name = SelectionSetNode(selections=(FieldNode(name=NameNode(value="nameWithOwner"), arguments=()),))
             alias = NameNode(value=_REPOSITORY_MARK)
             return FieldNode(alias=alias, name=NameNode(value="repository"), arguments=(), selection_set=name)
@@ -141,10 +151,11 @@ class SelectionChecker:
     def _enter(self, node: FieldNode, scope: Scope) -> Scope:
         """Return the scope of a field's own selections."""
         name, is_value = node.name.value, node.selection_set is None
-        if scope == "identity":
+        if scope in get_args(IdentityScope):
             is_lookup = any(argument.name.value not in _PAGING_ARGUMENTS for argument in node.arguments)
-            if not is_lookup and name in (_IDENTITY_VALUES if is_value else _IDENTITY_FIELDS):
-                return scope
+            values = _ISSUE_TYPE_VALUES if scope == "issue-type" else _IDENTITY_VALUES
+            if not is_lookup and name in (values if is_value else _IDENTITY_FIELDS):
+                return _enter_page(scope, name) if name in _PAGING_FIELDS else "identity"
         elif name in _REPOSITORY_FIELDS:
             require_read(self.permissions, *_REPOSITORY_FIELDS[name])
             if name in ("issueOrPullRequest", "associatedPullRequests"):
@@ -158,11 +169,15 @@ class SelectionChecker:
             return _RELEASE_SCOPES.get(name, "repository")
         elif scope == "commits" and name in ("author", "committer"):
             return "repository"
-        elif name in _LINKS:
-            return "identity"
+        elif name in _LINK_SCOPES:
+            return _LINK_SCOPES[name]
         elif name not in _SECRET_VALUES if is_value else name in _PAGING_FIELDS:
-            return _ELEMENT_SCOPES.get(scope, scope) if name in ("node", "nodes") else scope
+            return _enter_page(scope, name)
         raise build_unsupported_error(f"the field `{name}`")
+
+
+def _enter_page(scope: Scope, name: str) -> Scope:
+    return _ELEMENT_SCOPES.get(scope, scope) if name in ("node", "nodes") else scope
 
 
 def remove_marked(value: object, full_name: str) -> object:
