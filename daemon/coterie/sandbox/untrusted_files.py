@@ -135,6 +135,11 @@ def open_directory(top: Path, names: Sequence[str]) -> Generator[int]:
         os.close(descriptor)
 
 
+def is_free_of_symlinks(path: Path) -> bool:
+    """Return whether no part of an absolute path is a symlink. `Path.resolve` would raise an error for a loop."""
+    return not any(map(os.path.islink, (path, *path.parents)))
+
+
 FILE_SYSTEM_ROOT = Path("/")
 
 

@@ -305,6 +305,18 @@ async def test_during_an_outage_untrusted_jobs_get_only_public_cache_entries(hub
             assert "two" in await download_action_file(sources.for_untrusted(), directory, "me/hello@main")
 
 
+async def test_a_repository_that_was_public_shares_no_commit_that_needed_credentials(hub: Path, tmp_path: Path) -> None:
+    async with serve_hub(hub, status := {"anonymous": 200}) as web:
+        sources = ActionSources(url=web.url.replace("://", "://me:pw@"), cache=tmp_path / "cache")
+        await download_action_file(sources.for_untrusted(), tmp_path / "a", "me/hello@main")
+        status["anonymous"] = 401
+        git(hub / "me/hello", "commit", "-q", "--allow-empty", "-m", "private")
+        await download_action_file(sources, tmp_path / "b", "me/hello@main")
+        for status["anonymous"], ref in ((503, "main"), (401, git(hub / "me/hello", "rev-parse", "main"))):
+            with pytest.raises(ActionNotFound):
+                await download_action_file(sources.for_untrusted(), tmp_path / "c", f"me/hello@{ref}")
+
+
 async def test_untrusted_jobs_get_local_sources_only_if_they_are_public(hub: Path, tmp_path: Path) -> None:
     local_sources = (
         ActionSources(mirrors=hub),

@@ -16,7 +16,7 @@ from coterie.runner.actions.action_sources import ActionNotFound, ActionSources,
 from coterie.runner.actions.reporting_actions import find_matching_pattern, format_skip_caveat
 from coterie.runner.built_in import is_built_in, load_built_in
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance
-from coterie.sandbox.untrusted_files import move_directory_into, read_guarded
+from coterie.sandbox.untrusted_files import is_free_of_symlinks, move_directory_into, read_guarded
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie.system.input_files import read_workflow_in_tree
@@ -213,7 +213,7 @@ class ActionFinder:
                 await trio.to_thread.run_sync(
                     _extract_self_repository, self._source, self._staging_dir, self._actions_dir
                 )
-        if root.resolve() != root:
+        if not is_free_of_symlinks(root):
             raise JobStepFailed(f"cannot read '{reference}': a step has replaced {root}")
         action = _read_action(reference, root / reference.path, root)
         if action is None:
@@ -249,7 +249,7 @@ class ActionFinder:
         action = _read_action(reference, directory, self._resolved_workspace)
         if action is None:
             raise JobStepFailed(
-                f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under '{directory.resolve()}'. "
+                f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under '{os.path.normpath(directory)}'. "
                 "Did you forget to run actions/checkout before running your local action?"
             )
         return action

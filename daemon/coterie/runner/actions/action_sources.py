@@ -25,7 +25,7 @@ import trio
 
 from coterie.formats.hosts import is_loopback_host
 from coterie.runner.jobs.job_trace import JobTrace
-from coterie.sandbox.untrusted_files import move_directory_into
+from coterie.sandbox.untrusted_files import is_free_of_symlinks, move_directory_into
 from coterie.source.git.anonymous import build_anonymous_environment, build_authorization_environment
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
@@ -150,7 +150,7 @@ class ActionSources:
         """
         _check_name(action)
         dest = directory / _get_owner_dir(action) / action.name / quote(action.ref, safe="")
-        if dest.resolve() == dest and dest.exists():
+        if is_free_of_symlinks(dest) and dest.exists():
             return dest
         if staging_dir is None:
             os.makedirs(directory, exist_ok=True)
@@ -246,6 +246,8 @@ class ActionSources:
                 raise self._build_fetch_error(f"Unable to resolve action `{action}`: {error}", action) from None
             if not pinned:
                 write(f"##[warning]cannot reach {plain_url} ({error}); using the last fetched version of '{action}'")
+        if has_credentials and not (cache_dir / f"{commit}.git").exists():
+            marker.unlink(missing_ok=True)  # the repository may have become private
         try:
             fetched = await _fetch_once(url, commit, cache_dir, self._build_environment)
         except GitFailed as error:
