@@ -236,6 +236,15 @@ async def test_total_upload_size_is_limited(tmp_path: Path) -> None:
     await put(storage, storage.create_upload()[0], 6000)
 
 
+async def test_an_offset_cannot_make_an_upload_larger_than_the_limit(tmp_path: Path) -> None:
+    storage = Storage(tmp_path, "http://x", bytes_max=10_000)
+    key = storage.create_upload()[0]
+    async with aclosing(stream_zeros(1)) as stream:
+        with pytest.raises(ToolkitHttpError, match="exceed the limit of 10000 bytes"):
+            await storage.write_at(key, 10**9, stream)
+    assert storage.get_uploaded_file(key).stat().st_size == 0
+
+
 async def test_block_list_size_is_limited(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x")
     with pytest.raises(ToolkitHttpError, match="the block list exceeds"):

@@ -109,13 +109,14 @@ class Storage:
     async def _write(self, key: str, file: Path, chunks: AsyncIterator[bytes], start: int | None = None) -> None:
         with translate_disk_errors(self._directory):
             async with await trio.open_file(file, "wb" if start is None else "r+b") as out:
-                await out.seek(start or 0)
+                position = await out.seek(min(start or 0, self._bytes_max))
                 async for chunk in chunks:
                     if key not in self._uploads:
                         raise ToolkitHttpError(404, "not_found", "the upload is no longer open")
                     self._uploads[key] += len(chunk)
                     self._uploaded_bytes += len(chunk)
-                    if self._uploaded_bytes > self._bytes_max:
+                    position += len(chunk)  # a gap before `start` needs space too, once the file is stored
+                    if max(self._uploaded_bytes, position) > self._bytes_max:
                         raise ToolkitHttpError(
                             413, "resource_exhausted", f"uploads exceed the limit of {self._bytes_max} bytes"
                         )
