@@ -82,8 +82,11 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
 
 def build_strict_settings(settings: "Settings") -> StrictSettings | None:
     """Return the settings of the strict sandbox, or None if untrusted jobs run like any other."""
-    is_strict = settings.untrusted_isolation == "strict"
-    return StrictSettings(settings.untrusted_shows, settings.untrusted_reaches) if is_strict else None
+    if settings.untrusted_isolation != "strict":
+        return None
+    local = () if settings.action_mirrors_public else (settings.action_mirrors, *settings.action_overrides.values())
+    hidden = tuple(filter(None, (settings.action_cache, *local)))
+    return StrictSettings(settings.untrusted_shows, settings.untrusted_reaches, hidden)
 
 
 def probe_isolation(settings: "Settings") -> "IsolationView":

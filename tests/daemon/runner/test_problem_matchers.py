@@ -102,6 +102,12 @@ def test_files_outside_the_workspace_are_omitted(step: StepHarness, tmp_path: Pa
     assert [annotation.file for annotation in step.emit(*lines)] == ["", "", "", "b.js", ""]
 
 
+def test_a_loop_of_symlinks_is_not_a_file(step: StepHarness) -> None:
+    (step.workspace / "loop").symlink_to("loop")
+    step.add_matcher(GCC)
+    assert [annotation.file for annotation in step.emit("loop:1:1: error: x")] == [""]
+
+
 def test_paths_are_relative_to_a_nested_repository(step: StepHarness) -> None:
     for file in ("part/.git/config", "part/src/c.c"):
         (step.workspace / file).parent.mkdir(parents=True)

@@ -13,7 +13,8 @@ import trio
 
 from coterie.runner.jobs.job_runner import SEARCH_PATH, RunnerSettings
 from coterie.runner.jobs.package_mirrors import PackageMirrors
-from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation import token_files, toolchains
+from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
 from coterie.sandbox.isolation.strict import StrictSettings
 from coterie.sandbox.processes import masking
 from coterie_protocols.policy import DeniedByPolicy, Policy
@@ -32,6 +33,7 @@ ROUTED = ("10.9.8.7", "172.20.0.7", "192.168.7.7", "100.64.0.7", "169.254.7.7", 
 NEIGHBORS = ("198.51.100.2", "2001:db8:1::2")
 OWN = ("198.51.100.1", "2001:db8:1::1", "127.0.0.1")
 OWNER_DIRS = ("/mnt", "/srv", "/var/log")
+OFFLINE = IsolationSettings(network=False)
 CLIENT = """
 import socket, sys
 
@@ -89,6 +91,12 @@ def make_harness(directory: Path, **changes: object) -> RunnerHarness:
     directory.mkdir(exist_ok=True)
     settings = RunnerSettings(env={"PATH": SEARCH_PATH}, grace=SHORT_GRACE, strict=StrictSettings())
     return RunnerHarness(directory, replace(settings, **changes))
+
+
+def write_files(directory: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
 
 
 async def run_fork(
@@ -232,6 +240,60 @@ async def test_the_runner_reads_no_hidden_file_for_a_job(site: Site, tmp_path: P
     assert "hashes , true" in harness.log.lines, harness.log.text
     assert not any(line.startswith("leaked") for line in harness.log.lines)
     assert (result.status, "no such file" in harness.log.text) == ("failure", True)
+
+
+async def test_the_runner_reveals_no_target_of_a_hidden_symlink(tmp_path: Path) -> None:
+    harness, hidden = make_harness(tmp_path / "runner", isolation=OFFLINE), tmp_path / "hidden"
+    write_files(hidden, {"private-name": ""})
+    (hidden / "link").symlink_to("private-name")
+    matcher = '{"problemMatcher": [{"owner": "a", "pattern": [{"regexp": "^(/.+):(x)$", "file": 1, "message": 2}]}]}'
+    steps = f"""
+- run: ln -s {hidden}/link it && ln -s loop loop && echo ::add-matcher::matcher.json
+- {{uses: ./it, continue-on-error: true}}
+- {{uses: ./loop, continue-on-error: true}}
+- run: cd .. && rm -r "$GITHUB_WORKSPACE" && ln -s / "$GITHUB_WORKSPACE"
+- run: echo {hidden}/link:x
+"""
+    result = await run_fork(harness, steps, files={"matcher.json": matcher})
+    assert result.status == "success", harness.log.text
+    assert result.steps is not None
+    assert "private-name" not in harness.log.text + harness.blobs.read_bytes(result.steps).decode()
+
+
+async def test_shown_directories_keep_their_tokens_and_data_private(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tokens = (
+        *("opt/conda/.condarc", "opt/conda/envs/other/pip.conf", "opt/node/v18/etc/npmrc", "kit/.git/FETCH_HEAD"),
+        *("brew/Homebrew/Library/Taps/me/tap/.git/config", "brew/etc/homebrew/brew.env", "python/.condarc"),
+    )
+    data = ("brew/var/postgresql/base", "opt/node/mirrors/me/private/HEAD")
+    visible = ("opt/conda/envs/app/bin/a", "opt/node/v20/bin/b", "kit/c", "brew/var/homebrew/d", "python/e")
+    files = dict.fromkeys((*tokens, *data), "https://me:s3cr3t@example.org\n") | dict.fromkeys(visible, "visible\n")
+    write_files(tmp_path, files)
+    monkeypatch.setattr(toolchains, "_OPT_DIR", f"{tmp_path}/opt")
+    monkeypatch.setattr(toolchains, "_TOOLCHAINS", (replace(toolchains._TOOLCHAINS[-1], root=f"{tmp_path}/brew"),))
+    runtime = (*list_runtime_paths(), f"{tmp_path}/python")
+    for module in ("strict", "token_files"):
+        monkeypatch.setattr(f"coterie.sandbox.isolation.{module}.list_runtime_paths", lambda: runtime)
+    path = ":".join((*(str((tmp_path / name).parent) for name in visible[:3]), SEARCH_PATH))
+    strict = StrictSettings(hidden=(tmp_path / "opt/node/mirrors",))
+    harness = make_harness(tmp_path / "runner", env={"PATH": path}, isolation=OFFLINE, strict=strict)
+    result = await run_fork(harness, f"- run: cd {tmp_path} && tail {' '.join(files)} || true")
+    assert result.status == "success", harness.log.text
+    assert harness.log.lines.count("visible") == len(visible), harness.log.text
+    assert "s3cr3t" not in harness.log.text
+
+
+def test_the_systems_settings_are_searched_as_the_job_would_see_them(tmp_path: Path) -> None:
+    """The skeleton's copy of a file can still have a token that the machine's file no longer has."""
+    logins = ("/etc/gitconfig", "/etc/apt/sources.list.d/team.list", "/etc/environment", "/etc/conda/.condarc")
+    files = dict.fromkeys(logins, "https://me:s3cr3t@example.org") | {"/etc/apt/sources.list.d/a.list": "https://a.org"}
+    write_files(tmp_path, {name.lstrip("/"): text for name, text in files.items()})
+    for is_strict in (True, False):
+        confinement = Confinement(skeleton_dir=str(tmp_path), is_strict=is_strict)
+        found = token_files.find_token_files(IsolationSettings(), confinement, "")
+        assert files.keys() & found == (set(logins) if is_strict else set())
 
 
 async def test_a_container_action_never_starts(site: Site, tmp_path: Path) -> None:

@@ -176,6 +176,13 @@ TOKEN_FILES = {
     ".sdkman/candidates/gradle/8.10/init.d/mirror.gradle": "credentials { password 's3cr3t' }",
     ".ghcup/config.yaml": "url-source: https://me:s3cr3t@ghcup.example.org/ghcup.yaml",
     ".rvm/user/db": "ruby_url=https://me:s3cr3t@ruby.example.org",
+    ".pyenv/.git/FETCH_HEAD": "1f branch 'main' of https://me:s3cr3t@git.example.org/pyenv",
+    ".nvm/.git/logs/HEAD": "1f 2e Me <me@example.org> 1 +0000 pull https://s3cr3t@git.example.org/nvm: Fast-forward",
+    ".nvm/.git/logs/refs/heads/objects/a": "1f 2e Me <me@example.org> 1 +0000 pull https://s3cr3t@git.example.org/nvm",
+    ".rbenv/.git/modules/plugins/build/config": "url = https://me:s3cr3t@git.example.org/build",
+    ".rbenv/.git/config": 'helper = "!echo password=s3cr3t"',
+    ".opam/repo/repos-config": '"team" {"git+https://me:s3cr3t@git.example.org/opam"}',
+    "miniconda3/etc/gitconfig": "extraHeader = Authorization: s3cr3t",
 }
 PLAIN_FILES = {
     "miniconda3/etc/conda/activate.d/lib.sh": "export TOKENIZERS_PARALLELISM=0 # see https://example.org/key",
@@ -185,6 +192,7 @@ PLAIN_FILES = {
     ".local/share/uv/python/.gitignore": "*",
     ".local/share/uv/tools/ruff/uv-receipt.toml": 'requirements = [{ name = "ruff" }]',
     ".asdf/plugins/nodejs/.git/config": "url = https://git.example.org/asdf-nodejs",
+    ".asdf/.git/logs/HEAD": "1f 2e Me <me@example.org> 1 +0000 clone: from https://git.example.org/asdf",
 }
 
 

@@ -11,7 +11,7 @@ from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, bu
 from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
-from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
+from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation, hide_owners_data
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.sandbox.processes.network_config import NetworkPlan
@@ -88,12 +88,14 @@ class Sandboxes:
 async def complete_isolation(
     isolation: Isolation, settings: SandboxSettings, search_path: str, online: bool
 ) -> Isolation:
-    """Add what can change between jobs: the token files to hide, and the exceptions to the firewall."""
+    """Add what can change between jobs: the token files and data to hide, and the exceptions to the firewall."""
     confinement, mirrors = isolation.confinement, settings.mirrors
     if isolation.level == "host":
         return isolation
-    files = await trio.to_thread.run_sync(find_token_files, settings.isolation, search_path, confinement.is_strict)
+    files = await trio.to_thread.run_sync(find_token_files, settings.isolation, confinement, search_path)
     confinement = replace(confinement, token_files=files)
+    if settings.strict is not None and confinement.is_strict:
+        confinement = await trio.to_thread.run_sync(hide_owners_data, confinement, settings.strict)
     if settings.strict is not None and confinement.firewall_program and online:
         from coterie.sandbox.isolation.destinations import resolve_destinations  # local runs do not need it
 

@@ -3,6 +3,7 @@
 Source: actions/runner, src/Runner.Worker/IssueMatcher.cs and Handlers/OutputManager.cs; docs/adrs/0276.
 """
 
+import os
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -104,7 +105,7 @@ class ProblemMatchers:
     def match(self, line: str, workspace: Path, to_host: Callable[[str], str] = str) -> tuple[Annotation, str] | None:
         """Return the annotation for `line` and the line without color codes, or None if nothing matches.
 
-        Raise MatcherTooSlow once for each matcher that is removed for timing out.
+        `workspace` must be free of symlinks. Raise MatcherTooSlow once for each matcher that is removed for timing out.
         """
         plain = _COLOR_CODES.sub("", line) if "\x1b[" in line else line
         until_s = time.monotonic() + MATCH_S_MAX
@@ -155,15 +156,14 @@ def _build_annotation(
     )
 
 
-def _resolve_file(file: str, from_path: str, workspace: Path) -> str:
+def _resolve_file(file: str, from_path: str, root: Path) -> str:
     """Return `file` relative to its repository, or "" if it is not a file in the workspace.
 
-    `from_path` is the project file that `file` is relative to.
+    `from_path` is the project file that `file` is relative to. `root` is the workspace, without symlinks.
     """
-    if not file.strip() or "\0" in file:
+    if not file.strip() or "\0" in file + from_path:
         return ""
-    path = (workspace / Path(from_path).parent / file).resolve()
-    root = workspace.resolve()
+    path = Path(os.path.realpath(root / Path(from_path).parent / file))  # `resolve` raises an error for a loop
     try:
         if not path.is_relative_to(root) or not path.is_file():
             return ""

@@ -3,8 +3,10 @@
 Source: actions/runner, src/Runner.Worker/{ActionCommandManager,Handlers/OutputManager}.cs and ActionCommand.cs.
 """
 
+import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Final, cast
 
@@ -135,12 +137,18 @@ class CommandReader:
                 self.explanations[explanation] = None
         self.missing_programs.update(dict.fromkeys(explain_missing_programs(lines)))
 
+    @cached_property
+    def _real_workspace(self) -> Path:
+        """A step can replace the workspace with a symlink, and annotations name the files that they find in it."""
+        path = Path(os.path.realpath(self._workspace))
+        return path if path.is_relative_to(self._readable_root) else self._readable_root
+
     def _handle_plain_line(self, line: str) -> None:
         if not self._matchers:
             self._output.write(line)
             return
         try:
-            problem = self._matchers.match(line, self._workspace, self._to_host)
+            problem = self._matchers.match(line, self._real_workspace, self._to_host)
         except MatcherTooSlow as error:
             self._output.warning(str(error))
             problem = None

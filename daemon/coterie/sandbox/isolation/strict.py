@@ -20,7 +20,13 @@ from coterie.sandbox.isolation.isolation import (
 )
 from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
+from coterie.sandbox.isolation.toolchains import (
+    find_installation_root,
+    find_package_dir,
+    find_toolchain_dirs,
+    get_user_homes,
+    list_toolchain_data,
+)
 from coterie.sandbox.processes.masking import PROGRAM_DIRS
 from coterie.sandbox.processes.network_config import TUN_DEVICE
 from coterie_protocols.policy import SandboxGap
@@ -31,15 +37,18 @@ _CERTIFICATE_VARIABLES: Final = (
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
     *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
 )
-_OPT_DIR: Final = "/opt"
 
 
 @dataclass(frozen=True, slots=True)
 class StrictSettings:
-    """What the owner allows in the strict sandbox: `shown` directories, and `reachable` hosts and networks."""
+    """What the owner allows in the strict sandbox: `shown` directories, and `reachable` hosts and networks.
+
+    `hidden` directories are private even if they are inside a system directory or a toolchain.
+    """
 
     shown: tuple[Path, ...] = ()
     reachable: tuple[str, ...] = ()
+    hidden: tuple[Path, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +90,7 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
     # A PATH directory in a home has the owner's own scripts, unless it is part of a toolchain.
     shared = {
         path
-        for path in (*map(_find_package_dir, map(os.path.realpath, programs)), *map(os.path.realpath, certificates))
+        for path in (*map(find_package_dir, map(os.path.realpath, programs)), *map(os.path.realpath, certificates))
         if os.path.dirname(path) != "/" and not is_below(path, base.hidden)
     }
     toolchains, read_only_paths = find_toolchain_dirs(homes)
@@ -98,6 +107,9 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
     )
 
 
-def _find_package_dir(path: str) -> str:
-    """Return the directory of the package in /opt that contains `path`, or else `path`."""
-    return "/".join(path.split("/")[:3]) if is_below(path, (_OPT_DIR,)) else path
+def hide_owners_data(confinement: Confinement, strict: StrictSettings) -> Confinement:
+    """Hide the owner's data inside the directories that the sandbox shows. Call this before each job."""
+    paths = map(os.path.realpath, (*map(str, strict.hidden), *list_toolchain_data(get_user_homes())))
+    exposed = {path for path in paths if os.path.isdir(path) and is_below(path, (*PROGRAM_DIRS, *confinement.shown))}
+    listed = set(map(os.path.realpath, strict.shown))
+    return replace(confinement, hidden=tuple(sorted({*confinement.hidden, *exposed - listed})))

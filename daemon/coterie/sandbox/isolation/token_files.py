@@ -5,18 +5,18 @@ Commands such as `npm config set --global` and `conda config --system` write int
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from coterie.sandbox.isolation.conda_logins import list_conda_files_with_logins
-from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.sandbox.isolation.toolchains import find_toolchain_dirs, find_toolchains, get_user_homes
+from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
+from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchain_dirs, find_toolchains, get_user_homes
 
 SETTINGS_BYTES_MAX: Final = 1024 * 1024
 """A larger file is hidden without being read."""
 _INSTALLATIONS: Final = (
     *("*", "plugins/*", "versions/*", "versions/node/*", "node-versions/*/installation", "installs/*/*"),
-    *("tools/image/node/*", "nodejs/*", "rubies/*", "candidates/*/*"),
+    *("tools/image/node/*", "nodejs/*", "rubies/*", "candidates/*/*", "repo/*", "Homebrew/Library/Taps/*/*"),
 )
 """Where version managers keep their installations and plugins, relative to their root."""
 _ANYTHING: Final = re.compile(r"")
@@ -28,6 +28,7 @@ _URL_OR_LOGIN: Final = re.compile(
 _LOGIN_IN_URL: Final = re.compile(r"://[^/\s]+@|://\S+/t/|extraheader", re.IGNORECASE)
 _SECRET_VARIABLE: Final = re.compile(r"TOKEN(?!IZ)|SECRET|PASSW|CREDENTIAL|APIKEY|_(?:KEY|PASS|PAT|AUTH)\b|://[^/\s]+@")
 """Packages install activation scripts too, and need them. A user's additions are recognized by their names."""
+_GIT_LOGIN: Final = re.compile(rf"{_LOGIN_IN_URL.pattern}|(?:passw\w*|token)\s*=", re.IGNORECASE)
 _MAVEN_LOGIN: Final = re.compile(r"<(?:password|passphrase|httpHeaders)>|://[^/\s]+@")
 _XML_COMMENT: Final = re.compile(r"<!--.*?-->", re.DOTALL)
 _FILES: Final = {
@@ -37,34 +38,62 @@ _FILES: Final = {
     **dict.fromkeys((".npmrc", "etc/npmrc", "lib/node_modules/npm/npmrc", "etc/yarnrc"), _URL_OR_LOGIN),
     **dict.fromkeys(("bunfig.toml", ".bunfig.toml", "pip.conf", "etc/pip.conf", "uv.toml"), _URL_OR_LOGIN),
     **dict.fromkeys(("etc/gemrc", ".gemrc", "gradle.properties", "init.d"), _URL_OR_LOGIN),
-    **dict.fromkeys((".git/config", "go.env", "config.yaml", "user/db"), _LOGIN_IN_URL),
+    **dict.fromkeys(("go.env", "config.yaml", "user/db", "repo/repos-config"), _LOGIN_IN_URL),
     **dict.fromkeys(("pipx_metadata.json", "uv-receipt.toml", "hooks.json"), _LOGIN_IN_URL),
     **dict.fromkeys(("etc/conda/activate.d", "etc/conda/deactivate.d", "etc/conda/env_vars.d"), _SECRET_VARIABLE),
     **dict.fromkeys(("bin/activate", "bin/activate.fish", "bin/preactivate", "bin/postactivate"), _SECRET_VARIABLE),
+    "etc/homebrew/brew.env": _SECRET_VARIABLE,
+    "etc/gitconfig": _GIT_LOGIN,
     "conf/settings.xml": _MAVEN_LOGIN,
 }
 """Paths in an installation, each with the content that makes it a token file. For a directory, its files count."""
-_SYSTEM_PREFIXES: Final = frozenset({"", "/", "/usr", "/usr/local"})
+_SYSTEM_FILES: Final = {
+    **_FILES,
+    **dict.fromkeys(("etc/conda", "etc/conda/condarc.d", "etc/xdg/pip/pip.conf", "etc/uv/uv.toml"), _URL_OR_LOGIN),
+    **dict.fromkeys(("etc/apt/sources.list", "etc/apt/sources.list.d", "etc/apt/apt.conf.d"), _LOGIN_IN_URL),
+    **dict.fromkeys(("etc/apt/auth.conf", "etc/apt/auth.conf.d"), _ANYTHING),
+    **dict.fromkeys(("etc/environment", "etc/profile.d"), _SECRET_VARIABLE),
+    "etc/maven/settings.xml": _MAVEN_LOGIN,
+}
+_SYSTEM_PREFIXES: Final = frozenset({"/", "/usr", "/usr/local"})
+_GIT_FILES: Final = {"config": _GIT_LOGIN, "config.worktree": _GIT_LOGIN, "FETCH_HEAD": _LOGIN_IN_URL}
+_GIT_CONTENT_DIRS: Final = ("objects", "refs", "hooks", "lfs")
 
 
-def find_token_files(settings: IsolationSettings, search_path: str, is_strict: bool) -> tuple[str, ...]:
+def find_token_files(settings: IsolationSettings, confinement: Confinement, search_path: str) -> tuple[str, ...]:
     """Return the token files of version managers, tool caches and the installations on the search path.
 
     Trusted jobs keep those of the system's own tools, and those that the owner has listed by name. Conda has too
     many records for that, so listing their directory is enough.
     """
-    prefixes = {os.path.dirname(entry.rstrip("/")) for entry in search_path.split(":") if entry.startswith("/")}
-    installations = prefixes if is_strict else prefixes - _SYSTEM_PREFIXES
-    homes = get_user_homes()
-    _, extra_dirs = find_toolchain_dirs(homes)
-    roots = [root for _, root in find_toolchains(homes)]
-    installations.update(roots, _expand(extra_dirs, "*"), _expand(map(str, settings.tool_caches), "*/*/*"))
-    installations.update(*(_expand(roots, pattern) for pattern in _INSTALLATIONS))
-    installations.update(_expand(installations, "envs/*"))
-    files = {os.path.realpath(file) for path in installations for file in _list_token_files(path)}
-    listed = set[str]() if is_strict else set(map(os.path.realpath, settings.shown))
+    found = {file for path in _find_installations(settings, search_path) for file in _list_token_files(path, _FILES)}
+    if confinement.is_strict:
+        # The job sees the skeleton's copies of the system's settings, which can be older than the machine's.
+        for top in {"", confinement.skeleton_dir}:
+            files = (file for prefix in _SYSTEM_PREFIXES for file in _list_token_files(top + prefix, _SYSTEM_FILES))
+            found.update(file.removeprefix(top) for file in files)
+    listed = set[str]() if confinement.is_strict else set(map(os.path.realpath, settings.shown))
     listed_records = tuple(f"{path}/" for path in listed if os.path.basename(path) in ("conda-meta", "pkgs"))
-    return tuple(sorted(file for file in files - listed if not file.startswith(listed_records)))
+    return tuple(
+        sorted(file for file in set(map(os.path.realpath, found)) - listed if not file.startswith(listed_records))
+    )
+
+
+def _find_installations(settings: IsolationSettings, search_path: str) -> set[str]:
+    homes, entries = get_user_homes(), {os.path.normpath(path) for path in search_path.split(":") if path[:1] == "/"}
+    entries |= set(map(os.path.realpath, entries))
+    installations = {*map(os.path.dirname, entries), *list_runtime_paths()}
+    installations |= {entry for entry in entries if not entry.endswith(("/bin", "/sbin"))}
+    roots = {root for _, root in find_toolchains(homes)}
+    roots |= {package for entry in entries if (package := find_package_dir(f"{entry}/")) != f"{entry}/"}
+    # A conda environment on the search path leads to the installation that manages it.
+    roots |= {base for base, separator, _ in (entry.rpartition("/envs/") for entry in entries) if base and separator}
+
+    _, extra_dirs = find_toolchain_dirs(homes)
+    installations.update(roots, _expand(extra_dirs, "*"), _expand(map(str, settings.tool_caches), "*/*/*"))
+    installations.update(*(_expand(roots - set(homes), pattern) for pattern in _INSTALLATIONS))
+    installations.update(_expand(installations, "envs/*"))
+    return installations - _SYSTEM_PREFIXES
 
 
 def _expand(directories: Iterable[str], pattern: str) -> list[str]:
@@ -87,17 +116,31 @@ def _list_names(directory: str) -> list[str]:
         return []
 
 
-def _list_token_files(installation: str) -> Iterator[str]:
+def _list_token_files(installation: str, patterns: Mapping[str, re.Pattern[str]]) -> Iterator[str]:
     """Yield the token files of one installation."""
     if not (names := set(_list_names(installation))):
         return
     if not names.isdisjoint(("conda-meta", "pkgs")):
         yield from list_conda_files_with_logins(installation)
-    for name, pattern in _FILES.items():
+    if ".git" in names:
+        yield from _list_git_files_with_logins(f"{installation}/.git")
+    for name, pattern in patterns.items():
         if name.partition("/")[0] in names:
             path = f"{installation}/{name}"
             files = [f"{path}/{entry}" for entry in _list_names(path)] if os.path.isdir(path) else [path]
             yield from (file for file in files if os.path.isfile(file) and _contains(file, pattern))
+
+
+def _list_git_files_with_logins(git_dir: str) -> Iterator[str]:
+    """Yield the settings, reflogs and fetch records with a login, including those of submodules and work trees."""
+    for directory, subdirectories, names in os.walk(git_dir):
+        is_log = "logs" in directory.removeprefix(git_dir).split("/")
+        if not is_log:
+            subdirectories[:] = (name for name in subdirectories if name not in _GIT_CONTENT_DIRS)
+        for name in names:
+            pattern, file = _LOGIN_IN_URL if is_log else _GIT_FILES.get(name), f"{directory}/{name}"
+            if pattern and os.path.isfile(file) and _contains(file, pattern):
+                yield file
 
 
 def _contains(file: str, pattern: re.Pattern[str]) -> bool:

@@ -9,7 +9,7 @@ import os
 import pwd
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from glob import glob
+from glob import escape, glob
 from typing import Final
 
 from coterie.system.locations import get_home_dir
@@ -66,6 +66,7 @@ _TOOLCHAINS: Final = (
     Toolchain("homebrew", "/home/linuxbrew/.linuxbrew", bin_dir="/home/linuxbrew/.linuxbrew/bin"),
 )
 _PARTIALLY_EXPOSED: Final = frozenset({".dotnet"})
+_OPT_DIR: Final = "/opt"
 _ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 
 
@@ -142,6 +143,18 @@ def find_installation_root(directory: str) -> str:
     parent = os.path.dirname(directory.rstrip("/"))
     is_environment = any(os.path.exists(os.path.join(parent, marker)) for marker in _ENVIRONMENT_MARKERS)
     return parent if is_environment or directory.rstrip("/").endswith("/node_modules/.bin") else directory
+
+
+def find_package_dir(path: str) -> str:
+    """Return the directory of the package in /opt that contains `path`, or else `path`."""
+    prefix = f"{_OPT_DIR}/"
+    return prefix + path.removeprefix(prefix).partition("/")[0] if path.startswith(prefix) else path
+
+
+def list_toolchain_data(homes: Iterable[str]) -> list[str]:
+    """Return the directories in which the servers that Homebrew has installed keep their databases and logs."""
+    roots = (root for toolchain, root in find_toolchains(homes) if toolchain.name == "homebrew")
+    return [path for root in roots for path in glob(f"{escape(root)}/var/*") if not path.endswith("/homebrew")]
 
 
 def remove_coterie_venv(path: str, prefix: str, base_prefix: str) -> str:
