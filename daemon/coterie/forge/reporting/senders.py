@@ -238,7 +238,8 @@ class CheckRunSender:
 def _summarize_check_run(check_run: Mapping[str, Any]) -> tuple[object, ...]:
     """Return the parts of a check run whose change is worth a request."""
     is_provisional = _get_title(check_run).startswith(PROVISIONAL_LABEL)
-    return *map(check_run.get, ("status", "conclusion", "external_id")), is_provisional
+    run = str(check_run.get("external_id")).partition("/")[0]  # a job's ID changes when it is expanded or approved
+    return check_run.get("status"), check_run.get("conclusion"), run, is_provisional
 
 
 def _get_title(check_run: Mapping[str, Any]) -> str:
