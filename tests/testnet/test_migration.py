@@ -23,7 +23,7 @@ jobs:
   fun: {{name: \U0001f680 Build, {STEPS}}}
 """,
     "unnamed.yml": "on: pull_request\njobs: {a: {runs-on: ubuntu-latest, "
-    "steps: [{run: 'test -n \"${{ secrets.GITEA_TOKEN }}\" && $GITEA_ACTIONS'}]}}",
+    "steps: [{run: 'test -n \"${{ secrets.GITEA_TOKEN }}\" && $GITEA_ACTIONS && test $GITHUB_ACTOR_ID = 1'}]}}",
     "call.yml": "name: Call\non: push\njobs: {outer: {name: Outer, uses: ./.github/workflows/called.yml}}",
     "called.yml": f"on: workflow_call\njobs: {{inner: {{name: Inner, {STEPS}}}}}",
     "release.yml": """

@@ -174,7 +174,8 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.register(make_register_request(text=report, git=NIGHTLY_REQUEST.git | RunMetadata(actor="bob")))
-        run = await harness.service.submit(replace(NIGHTLY_REQUEST, event="workflow_dispatch"))
+        described = {"repository": {"id": 7, "private": True, "clone_url": "https://other.test"}}
+        run = await harness.service.submit(replace(NIGHTLY_REQUEST, event="workflow_dispatch", payload=described))
         await harness.service.cancel(run.run, "enough")
         await trio.testing.wait_all_tasks_blocked()
         (following,) = [entry for entry in list_runs(harness) if entry.event == "workflow_run"]
@@ -183,6 +184,9 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
         assert payload["workflow_run"]["conclusion"] == "cancelled"
         assert payload["workflow_run"]["head_branch"] == "main"
         assert payload["workflow_run"]["id"] == to_numeric_id(run.run)
+        for repository in (payload["repository"], payload["workflow_run"]["repository"]):
+            assert (repository["id"], repository["private"]) == (7, True)
+            assert "other.test" not in repository["clone_url"]
         assert read_submission(harness, following.run).git.actor == "ada"
 
 

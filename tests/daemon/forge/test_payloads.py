@@ -81,6 +81,7 @@ async def test_events_have_the_fields_of_the_examples(tmp_path):
     run = next(run for run in runs.all if run.origin.event == "push")
     event = build_workflow_run_event("requested", run, plans["push"], runs)
     payloads["workflow_run"] = complete_payload("workflow_run", event, plans["push"].git, CI, {})
+    assert [event["workflow_run"]["repository"][key] for key in ("id", "private")] == [repo.id, False]
     assert payloads.keys() == {*EVENTS, "workflow_dispatch", "workflow_run"}
     for event, payload in payloads.items():
         kind = event.removesuffix("_target")  # GitHub sends the same payload for both

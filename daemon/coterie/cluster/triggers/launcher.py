@@ -14,7 +14,7 @@ from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
-from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
+from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get_repository_identity
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.effects import StartWorkflow
@@ -30,6 +30,7 @@ from coterie_protocols.workflow.repository_scope import may_follow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
+from coterie_protocols.workflow.static_contexts import build_repository_payload
 from coterie_protocols.workflow.trigger_filters import decide, get_string_at
 
 SCHEDULE: Final = "schedule"
@@ -103,7 +104,11 @@ class WorkflowLauncher:
             return None
         if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
             return None
-        return build_workflow_run_event(start.action, run, submission, replica.runs)
+        event = build_workflow_run_event(start.action, run, submission, replica.runs)
+        identity = get_repository_identity(submission.payload)
+        if identity and submission.git.repository == listener.git.repository:
+            event["repository"] = build_repository_payload(listener.git) | identity
+        return event
 
 
 def _leave_to_pollers(git: RunMetadata, replica: Replica) -> None:

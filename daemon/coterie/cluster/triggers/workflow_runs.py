@@ -19,7 +19,7 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
     """Build `github.event` for an activity of `run`, whose plan is `submission`."""
     assert run.origin is not None, "only submitted runs have activities"
     git, payload, plan, origin = submission.git, submission.payload, submission.plan, run.origin
-    repository, actor = build_repository_payload(git), build_user_payload(git.actor)
+    repository, actor = build_repository_payload(git) | get_repository_identity(payload), build_user_payload(git.actor)
     person, inherited = runs.get_person(run), get_string_at(payload, "workflow_run", "triggering_actor", "login")
     pull_request = payload.get("pull_request")
     head = pull_request.get("head") if isinstance(pull_request, dict) else None
@@ -56,6 +56,13 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
     }
     workflow: dict[str, Json] = {"id": workflow_id, "name": plan.name, "path": plan.file, "state": "active"}
     return {"action": action, "workflow_run": workflow_run, "workflow": workflow}
+
+
+def get_repository_identity(payload: Mapping[str, Json]) -> dict[str, Json]:
+    """Return the `id` and `private` of a payload's repository, which git metadata lacks, if it has them."""
+    repository = payload.get("repository")
+    fields = repository if isinstance(repository, dict) else {}
+    return {key: value for key in ("id", "private") if isinstance(value := fields.get(key), int)}
 
 
 def _find_head_commit(payload: Mapping[str, Json], sha: str) -> Json:

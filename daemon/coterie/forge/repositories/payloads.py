@@ -58,8 +58,7 @@ async def complete_event(subscription: Subscription, git: GitRepository, event: 
 async def _describe_sender(api: GitHubApi, event: RepositoryEvent) -> dict[str, Json]:
     account: Document = {}
     try:
-        if api.host.kind == "github":
-            account = (await api.get(f"/users/{quote(event.actor, safe='')}")).json_object()
+        account = (await api.get(f"/users/{quote(event.actor, safe='')}")).json_object()
     except ApiError as error:
         if not is_denied(error):
             raise
