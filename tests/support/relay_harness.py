@@ -14,6 +14,7 @@ from coterie.forge.hosts import Host
 from coterie.forge.relay.connection import RelayConnection
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant
+from coterie.forge.relay.job_quota import JobQuota
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
 from coterie.ports.relay import JobToken
@@ -116,9 +117,11 @@ async def open_relayed_job(
     base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}
     config = JobConfig(JobAttempt("run", "job", 1, "claim"), submission, workspace, "test", base_env)
     async with httpx.AsyncClient(trust_env=False, verify=False, transport=transport) as http:
+        quota = JobQuota()
+        quota.watch(http)
 
         async def forward(stream: trio.abc.Stream) -> None:
-            await RelayConnection(RefRules(grant, http, directory), lambda: job.is_active).serve(stream)
+            await RelayConnection(RefRules(grant, http, directory), lambda: job.is_active, quota).serve(stream)
 
         job_token = JobToken(TOKEN, permissions, url, forward, has_forge=host is not None)
         async with open_gateway(job_token, config, submission.plan.jobs[0], runs_actions=True) as gateway:

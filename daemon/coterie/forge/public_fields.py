@@ -21,6 +21,8 @@ _REPOSITORY: Final = re.compile(
     r"|web_commit_signoff_required|delete_branch_on_merge|default_merge_style|use_squash_pr_title_as_default"
     r"|(?:squash_)?merge_commit_(?:title|message)|custom_properties"
 )
+_SETTINGS: Final = re.compile(r"allow_(?!forking)\w+|\w*merge(?:_\w+)?|use_squash_\w+|custom_properties")
+"""The fields of a public repository that not everyone may see."""
 _ANY: Final = re.compile("(?!temp_clone_token$).*", re.DOTALL)
 _IMPORT_URLS: Final = ("original_url", "mirror_url")
 """They may contain the credentials of an import."""
@@ -42,6 +44,13 @@ def select_public_fields(value: object, full_name: str, adapt: Callable[[Fields]
         is_hidden = key in _IMPORT_URLS or (key in RELATED_REPOSITORIES and _is_hidden(value[key], full_name))
         selected[key] = None if is_hidden else select_public_fields(value[key], full_name, adapt)
     return selected if keys is _REPOSITORY_IDENTITY else {**selected, **adapt(value)}
+
+
+def select_anonymous_fields(repository: Fields, full_name: str) -> dict[str, Any]:
+    """Return the description of a public repository without what only its collaborators can see."""
+    fields = select_public_fields(repository, full_name)
+    hidden = (*RELATED_REPOSITORIES, *filter(_SETTINGS.fullmatch, fields))
+    return {key: value for key, value in fields.items() if key not in hidden}
 
 
 def _get_public_keys(value: Fields, full_name: str) -> re.Pattern[str]:

@@ -73,7 +73,7 @@ class RateLimiter:
         self, bucket: str, status: int, headers: Mapping[str, str], message: str, now: float
     ) -> float | None:
         """Record a response. Return the seconds to wait if it is a rate limit error, otherwise None."""
-        self._update_bucket(headers.get("x-ratelimit-resource", bucket), headers, now)
+        self.update_bucket(headers.get("x-ratelimit-resource", bucket), headers, now)
         if not _is_rate_limited(status, headers, message):
             self.rejections = 0 if status < 400 else self.rejections
             return None
@@ -90,7 +90,7 @@ class RateLimiter:
             return reset_s + 1
         return compute_backoff(min(self.rejections, 10), DEFAULT_WAIT_S)
 
-    def _update_bucket(self, name: str, headers: Mapping[str, str], now: float) -> None:
+    def update_bucket(self, name: str, headers: Mapping[str, str], now: float) -> None:
         limit, remaining = headers.get("x-ratelimit-limit", ""), headers.get("x-ratelimit-remaining", "")
         reset_s = _compute_reset_delay(headers)
         if limit.isdigit() and remaining.isdigit() and reset_s is not None:

@@ -296,7 +296,7 @@ async def test_dependabots_job_changes_only_dependabots_branches(tmp_path):
 
 async def test_other_requests_get_neither_the_credential_nor_the_token(tmp_path):
     async with open_job(tmp_path, WRITE_ALL) as (job, received):
-        await job.call_api("GET", "/repos/acme/other")
+        await job.call_api("GET", "/repos/acme/other/issues")
         await job.call_api("GET", "/repos/acme/app", Authorization="token of-my-own")
     assert [request.headers.get("authorization") for request in received] == [None, "token of-my-own"]
 

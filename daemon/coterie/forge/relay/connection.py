@@ -14,10 +14,12 @@ from urllib.parse import quote, urlsplit
 
 import trio
 
+from coterie.forge.public_fields import select_anonymous_fields
 from coterie.forge.relay.api_relay import ApiRelay
 from coterie.forge.relay.api_routes import find_route
 from coterie.forge.relay.git_relay import GitRelay
 from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.job_quota import JobQuota
 from coterie.forge.relay.lfs_relay import LFS_PATH, LfsRelay
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
@@ -32,7 +34,7 @@ from coterie_protocols.errors import BadMessage, UserError
 _AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
 _GIT_PATH: Final = re.compile(r"(.*?)(?:\.git)?(/info/refs|/git-(?:upload|receive)-pack|/info/lfs/.*)")
 _API_PATH: Final = re.compile(r"/api/(v1|v3|uploads|graphql)(/.*|)")
-_OTHER_REPOSITORY: Final = re.compile(r"/repos/([\w.-]+/[\w.-]+)(/.+)", re.ASCII)
+_OTHER_REPOSITORY: Final = re.compile(r"/repos/([\w.-]+/[\w.-]+)(/.+|)", re.ASCII)
 _SHARED_REPOSITORY: Final = re.compile(rf"{SHARED_PATH}/([\w.-]+/[\w.-]+)", re.ASCII)
 _READ_CONTENTS: Final = {"contents": "read"}
 _LINK: Final = re.compile(r"<[^>?]*")
@@ -44,6 +46,7 @@ class RelayConnection:
 
     rules: RefRules
     is_active: Callable[[], bool]
+    quota: JobQuota = field(default_factory=JobQuota)
     _resources: AsyncExitStack = field(default_factory=AsyncExitStack)
 
     async def serve(self, stream: trio.abc.Stream) -> None:
@@ -83,6 +86,8 @@ class RelayConnection:
         own_authorization = "" if has_token else request.headers.get("authorization", "")
         if api := self._parse_api_path(request):
             base_url, path = api
+            if has_token:
+                self.quota.require(self.rules.api_authorization, "/graphql" if self._is_graphql(*api) else path)
             prefix = f"/repos/{grant.repository.full_name}/".lower()
             if has_token and f"{path}/".lower().startswith(prefix):
                 own_path = path[len(prefix) - 1 :].rstrip("/")
@@ -93,8 +98,8 @@ class RelayConnection:
                 response = await GraphQLRelay(self.rules, upstream).handle(request)
             elif has_token and request.method not in ("GET", "HEAD") and not self._is_native:
                 raise RelayError(f"the job's token is limited to the repository {grant.repository.full_name}")
-            elif has_token and not self._is_native and (public := await self._find_public_read(request, path)):
-                response = await ApiRelay(public[0], upstream).handle(request, base_url, public[1])
+            elif has_token and not self._is_native and (public := await self._read_public(request, upstream, *api)):
+                response = public
             else:
                 authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
                 response = await upstream.forward(request, base_url, path, authorization)
@@ -131,8 +136,8 @@ class RelayConnection:
         grant = replace(grant, url=f"{grant.host.web}/{full_name}", permissions=_READ_CONTENTS)
         return replace(self.rules, grant=grant)
 
-    async def _find_public_read(self, request: HttpRequest, path: str) -> tuple[RefRules, str] | None:
-        """Return the rules and the path with which to read another repository's contents, if that one is public.
+    async def _read_public(self, request: HttpRequest, upstream: Upstream, base_url: str, path: str) -> Response | None:
+        """Read another repository's description or contents with the credential, if that one is public.
 
         Without the credential, all jobs on a machine would share GitHub's limit of 60 requests per hour.
         """
@@ -150,9 +155,11 @@ class RelayConnection:
             return None
         if status is None or status.is_private:
             return None
+        if not match[2]:
+            return build_json_response(select_anonymous_fields(status.document, status.full_name))
         repository = replace(grant.repository, full_name=status.full_name, visibility="public")
         grant = replace(grant, repository=repository, permissions=_READ_CONTENTS)
-        return replace(self.rules, grant=grant), match[2]
+        return await ApiRelay(replace(self.rules, grant=grant), upstream).handle(request, base_url, match[2])
 
     @property
     def _is_native(self) -> bool:

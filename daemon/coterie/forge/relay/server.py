@@ -22,6 +22,7 @@ from coterie.forge.app_key import AppKey, Installation
 from coterie.forge.relay.connection import RelayConnection
 from coterie.forge.relay.grant import CreatedCommits, Grant, RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.job_quota import JobQuota
 from coterie.forge.relay.loops import LoopGuard, find_detection_time
 from coterie.forge.relay.push_recorder import PushRecorder
 from coterie.forge.relay.ref_rules import RefRules
@@ -69,6 +70,7 @@ class RelayServer:
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
     staging_dir: Path
     app: AppKey | None = None
+    _quota: JobQuota = field(default_factory=JobQuota)
     _created: BoundedCache[str, CreatedCommits] = field(default_factory=lambda: BoundedCache(JOBS_MAX))
 
     def __post_init__(self) -> None:
@@ -99,7 +101,8 @@ class RelayServer:
                     grant = replace(grant, credential=installation.token)
                 await send_message(stream, reply)
                 rules = RefRules(grant, http, self.staging_dir)
-                connection = RelayConnection(rules, lambda: self._find_task(member, request) is not None)
+                self._quota.watch(http)
+                connection = RelayConnection(rules, lambda: self._find_task(member, request) is not None, self._quota)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(pushes.keep_renewing)
                     await connection.serve(stream)
