@@ -5,9 +5,9 @@ import json
 import pytest
 
 from coterie.cluster.repository_records import record_job_edit, record_job_push
+from coterie.cluster.workflow_modes import write_modes
 from coterie.forge.api import PAGE_ITEMS
 from coterie.forge.repositories import job_pushes
-from coterie.forge.repositories.workflow_modes import write_modes
 from coterie.source.git.changes import NULL_SHA
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until

@@ -128,6 +128,8 @@ class RunMetadata(_StringMap):
     """The branch of the submitted files, if it is Dependabot's and a detached HEAD or a payload hides it from `ref`."""
     artifact_reader: str = _entry()
     """A workflow of the commit that can download the artifacts of other runs."""
+    pushing_jobs: str = _entry()
+    """In a shadow run, the keys of the jobs that appear to push, separated by spaces."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
 

@@ -22,6 +22,7 @@ def skip_jobs_with_effects(submission: Submission) -> Submission:
             bool(find_job_secrets(plan.file, submission.files, {job.job}) - list_token_names(submission.git.host_type))
             or bool(find_environments(submission, job))
             or "write" in resolve_permissions(submission, job.job).values()
+            or job.job in submission.git.pushing_jobs.split()
         )
 
     skipped: set[str] = set()

@@ -9,9 +9,9 @@ import trio
 
 from coterie.forge.migration import handover
 from coterie.forge.migration.catch_up import CatchUp
-from coterie.forge.migration.pushing_steps import appears_to_push
 from coterie.forge.repositories.forge_actions import _read_run
 from coterie.forge.repositories.git import GitRepository
+from coterie.forge.repositories.pushing_steps import appears_to_push
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.effects import StartWorkflow
@@ -19,6 +19,7 @@ from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import Policy
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.job_authority import SHADOW_CONDITION
 from coterie_protocols.workflow.plan import plan_workflow
 from daemon.forge.test_added_on_github import open_pull_request, push
 from daemon.forge.test_migration import CHECK, DISABLE, STEPS, WORKFLOWS, World, push_workflows
@@ -316,9 +317,27 @@ async def test_an_offline_member_prevents_an_undo_before_anything_stops(world: W
     assert get_modes(await world.migrate("undo", "ci.yml")) == {"deploy.yml": "moved"}
 
 
-async def test_a_shadow_run_that_has_to_fail_is_explained(world: World) -> None:
-    push_workflows(world, stamp="on: release\njobs: {a: {runs-on: nowhere, steps: [{run: git push}]}}")
-    assert "shadow runs of stamp.yml" in " ".join((await world.migrate("shadow", "stamp.yml")).notes)
+async def test_a_shadow_run_skips_the_jobs_that_push_without_declaring_permissions(world: World) -> None:
+    stamp = f"""
+on: push
+jobs:
+  test: {{{STEPS}}}
+  direct: {{runs-on: nowhere, strategy: {{matrix: {{n: [1, 2]}}}}, steps: [{{run: git push}}]}}
+  script: {{runs-on: nowhere, steps: [{{run: sh publish.sh}}]}}
+  call: {{uses: ./{WORKFLOWS_DIR}/called.yml}}
+  later: {{needs: direct, if: always(), {STEPS}}}
+"""
+    world.github.state.push("acme/app", {"publish.sh": "git push --tags"})
+    push_workflows(
+        world, stamp=stamp, called="on: workflow_call\njobs: {a: {runs-on: nowhere, steps: [{run: git push}]}}"
+    )
+    await world.migrate("shadow", "stamp.yml")
+    await world.migrate("move", "stamp.yml")
+    world.push()
+    await world.harness.poll()
+    shadow, real = world.harness.list_plans()
+    assert {job.job for job in shadow.plan.jobs if job.if_ != SHADOW_CONDITION} == {"test"}
+    assert SHADOW_CONDITION not in {job.if_ for job in real.plan.jobs}
 
 
 async def test_a_deployment_to_pages_stays(world: World) -> None:

@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.workflow_modes import OTHERS, write_modes
 from coterie.forge.migration.handover import Handover
 from coterie.forge.migration.state import fetch_state
-from coterie.forge.repositories.workflow_modes import OTHERS, write_modes
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.checkers import require

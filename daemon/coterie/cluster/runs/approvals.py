@@ -9,6 +9,7 @@ import trio
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
+from coterie.cluster.workflow_modes import require_running_here
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.clock.people import Person, name_forge_approver
@@ -109,6 +110,8 @@ async def decide_tasks(
         hint = f"try again in {CONFIRMATION_WAIT_S:.0f} s; it then no longer waits for unreachable voters"
         raise TryLater(f"run {run.id} is {obstacle}", hint)
     tasks = select()
+    if not reject:
+        require_running_here(peer, run)
     for task in tasks:
         await peer.decide(run.id, task, reject, comment, person)
     await _wait_until_recorded(peer, run, tasks)

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from coterie.cluster.oidc_signers import list_signers
+from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.check_names import format_check_name, read_workflow_name
-from coterie.forge.migration.pushing_steps import appears_to_push
 from coterie.forge.reporting.commit_runs import REPORTED_EVENTS
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
-from coterie.forge.repositories.workflow_modes import get_file_name
+from coterie.forge.repositories.pushing_steps import appears_to_push
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.replica.replica import Replica

@@ -10,13 +10,13 @@ import structlog
 import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.cluster.workflow_modes import compute_digest, read_modes
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.hosts import parse_host
 from coterie.forge.migration.state import OWN_PREFIX, MigrationState, build_binding_key, fetch_state
 from coterie.forge.people.permissions import find_command_obstacles
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
-from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
 from coterie.forge.responses import APP_SOURCE, ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller

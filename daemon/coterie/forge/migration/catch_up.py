@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.repositories.activities import Activity
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import PULL_PREFIX
@@ -15,7 +16,6 @@ from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pull_request_events import PullRequestEvents, is_from_fork
 from coterie.forge.repositories.pushers import PusherFinder
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_push
-from coterie.forge.repositories.workflow_modes import get_file_name
 from coterie_protocols.errors import TryLater
 
 SHADOWED_PULL_REQUESTS_MAX: Final = 5

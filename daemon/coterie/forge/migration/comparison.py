@@ -5,8 +5,8 @@ from itertools import chain
 from typing import Final
 
 from coterie.cluster.triggers.migration_views import ComparisonView
+from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.migration.state import MigrationState
-from coterie.forge.repositories.workflow_modes import get_file_name
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.replica.replica import Replica
 

@@ -13,6 +13,15 @@ import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.views import RUN_CHARS_SHOWN
+from coterie.cluster.workflow_modes import (
+    ACKNOWLEDGED,
+    OTHERS,
+    UNFINISHED_PREFIX,
+    acknowledge_modes,
+    compute_digest,
+    read_modes,
+    write_modes,
+)
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.migration.bindings import bind_check
 from coterie.forge.migration.catch_up import CatchUp
@@ -22,15 +31,6 @@ from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import list_pull_requests
 from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync
-from coterie.forge.repositories.workflow_modes import (
-    ACKNOWLEDGED,
-    OTHERS,
-    UNFINISHED_PREFIX,
-    acknowledge_modes,
-    compute_digest,
-    read_modes,
-    write_modes,
-)
 from coterie.forge.responses import ApiError, is_denied, is_temporary
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer

@@ -128,12 +128,6 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
         yield "the token cannot read the branch rules, so check that none is bound to the forge's Actions"
 
 
-def list_shadow_warnings(state: MigrationState) -> Iterator[str]:
-    for file, item in state.assessments.items():
-        if state.get_mode(file) == "shadow" and item.pushes_without_permission and not item.has_own_secrets:
-            yield f"shadow runs of {file} fail when they push; a job that declares `contents: write` is skipped instead"
-
-
 def _can_run_forks(replica: Replica) -> bool:
     policies = map(replica.capacity.get_policy, replica.members.find_with_role("work"))
     return any(policy.untrusted and policy.sandbox_gap in ("", "containers") for policy in policies)

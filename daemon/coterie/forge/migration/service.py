@@ -13,6 +13,7 @@ from coterie.cluster.triggers.migration_views import (
     MissingSecretView,
     RequiredCheckView,
 )
+from coterie.cluster.workflow_modes import OTHERS, get_file_name, write_modes
 from coterie.forge.migration.audit import Auditor, list_outages
 from coterie.forge.migration.catch_up import CatchUp
 from coterie.forge.migration.comparison import compare_runs
@@ -22,14 +23,12 @@ from coterie.forge.migration.plan import (
     choose_workflows,
     complete_obstacles,
     list_move_warnings,
-    list_shadow_warnings,
     list_staying,
 )
 from coterie.forge.migration.state import MigrationState, fetch_state, require_api
 from coterie.forge.migration.unfinished_runs import describe_runs_here, describe_runs_on_forge, find_waiting_runs
 from coterie.forge.people.permissions import find_command_obstacles
 from coterie.forge.repositories.repository_sync import format_with_hint
-from coterie.forge.repositories.workflow_modes import OTHERS, get_file_name, write_modes
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.listing import list_expiries, list_handover_problems
 from coterie.forge.tokens import format_token_advice, needs_new_token
@@ -91,8 +90,6 @@ class MigrationService:
                 notes += await describe_runs_on_forge(state, chosen)
             elif step == "undo":
                 notes += describe_runs_here(sync.replica, state, chosen, handover.waiting if is_dry_run else ())
-            else:
-                notes += list_shadow_warnings(state)
             notes += list_handover_problems(added.peer, repository)
             notes += (*list_outages(state), *list_expiries(sync.replica, repository).values())
             return MigrationView(

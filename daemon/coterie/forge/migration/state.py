@@ -7,6 +7,7 @@ from math import inf
 from typing import Final
 
 from coterie.cluster.repository_records import read_notes
+from coterie.cluster.workflow_modes import UNDO, Mode, list_interrupted, list_touched
 from coterie.forge.api import GitHubApi
 from coterie.forge.app_key import AppKey
 from coterie.forge.branch_rules import RequiredCheck, fetch_branch_rules, identify_sources, is_required
@@ -15,7 +16,6 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStar
 from coterie.forge.repositories.forge_actions import ForgeActions, WorkflowStates
 from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.repositories.workflow_modes import UNDO, Mode, list_interrupted, list_touched
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 

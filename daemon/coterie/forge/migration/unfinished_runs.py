@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from coterie.cluster.views import RUN_CHARS_SHOWN
+from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.migration.state import MigrationState
-from coterie.forge.repositories.workflow_modes import get_file_name
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.replica import Replica

@@ -24,6 +24,7 @@ from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import read_commit
+from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
@@ -158,6 +159,9 @@ class CommitWorkflows:
             request = replace(request, git=request.git | RunMetadata(run_number=str(number)))
         reader = find_artifact_reader(request.files).removeprefix("./")
         request = replace(request, git=request.git | RunMetadata(artifact_reader=reader).drop_empty())
+        if self.subscription.get_mode(path) == "shadow":
+            pushing = " ".join(await list_pushing_jobs(path, files[path], self.git, event.commit))
+            request = replace(request, git=request.git | RunMetadata(pushing_jobs=pushing).drop_empty())
         return await self._plan(request, source, event, await self._read_tree(event.commit))
 
     async def _read_tree(self, commit: str) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from coterie.cluster.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
 from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
@@ -11,7 +12,6 @@ from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushes import BRANCH, TAG
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
-from coterie.forge.repositories.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.rest_source import WORKFLOW_DIRS
 from coterie.forge.shared_actions import find_shared_remote
 from coterie.runner.actions.action_sources import PrivateRemote

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from coterie.cluster.workflow_modes import read_modes
 from coterie.forge.api import GitHubApi
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import ForgeKind, Host, Owner, apply_kind, parse_host
@@ -22,7 +23,6 @@ from coterie.forge.repositories.directories import find_default_branch
 from coterie.forge.repositories.forge_queries import Document, RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.repositories.workflow_modes import read_modes
 from coterie.forge.sync.added_list import AddedEntry, AddedList
 from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch

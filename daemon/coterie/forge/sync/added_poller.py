@@ -15,6 +15,7 @@ import structlog
 import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.cluster.workflow_modes import acknowledge_modes
 from coterie.forge.hosts import is_public_host, parse_host
 from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.access import RepositoryAccess
@@ -22,7 +23,6 @@ from coterie.forge.repositories.forge_queries import fetch_statuses
 from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.repositories.workflow_modes import acknowledge_modes
 from coterie.forge.responses import RateLimited, is_access_error
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry

@@ -7,14 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from coterie.forge.repositories.commit_files import read_workflow_files
-from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
-from coterie.forge.repositories.git import GitRepository
-from coterie.forge.repositories.pushes import read_refs
-from coterie.forge.repositories.repository_sync import RepositorySync
-from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.repositories.watcher import RepositoryWatcher
-from coterie.forge.repositories.workflow_modes import (
+from coterie.cluster.workflow_modes import (
     ACKNOWLEDGED,
     MODES,
     OTHERS,
@@ -24,6 +17,13 @@ from coterie.forge.repositories.workflow_modes import (
     require_support,
     write_modes,
 )
+from coterie.forge.repositories.commit_files import read_workflow_files
+from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.repositories.pushes import read_refs
+from coterie.forge.repositories.repository_sync import RepositorySync
+from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.listing import WARNINGS

@@ -8,9 +8,9 @@ from typing import Final
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
+from coterie.cluster.workflow_modes import OTHERS, get_mode, list_interrupted, read_modes
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
-from coterie.forge.repositories.workflow_modes import OTHERS, get_mode, list_interrupted, read_modes
 from coterie.forge.sync.added_poller import READY, read_pollers
 from coterie.forge.tokens import format_token_advice, needs_new_token
 from coterie.peer.peer import Peer

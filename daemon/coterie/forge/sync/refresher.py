@@ -7,12 +7,12 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.cluster.workflow_modes import read_modes
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.repositories.workflow_modes import read_modes
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.transitions import derive_chain_id

@@ -54,7 +54,8 @@ _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
 _PUBLIC_MARKER: Final = "refs/@public"
 _CREDENTIALS_HINT: Final = (
     "Actions are fetched without this machine's Git credentials. For a private action, share it in its repository's "
-    "Actions settings on GitHub, set action_mirrors, or set action_credentials: true to use them for trusted jobs"
+    "Actions settings on GitHub and let the token read its Administration, set action_mirrors, or set "
+    "action_credentials: true to use them for trusted jobs"
 )
 WITHHELD_HINT: Final = (
     "Jobs from forks and Dependabot cannot use this machine's mirrors, overrides or credentials. If its mirrors and "

@@ -1,4 +1,4 @@
-"""Guesses whether steps push commits, so that the plan can warn. `repositories/loops.py` stops the loops it misses."""
+"""Guesses whether steps push commits, for the plan and for shadow runs. `relay/loops.py` stops the loops it misses."""
 
 import posixpath
 import re
@@ -8,6 +8,7 @@ from typing import Final
 from coterie.forge.repositories.commit_files import read_text_files
 from coterie.forge.repositories.git import GitRepository
 from coterie_protocols.workflow.model import Step
+from coterie_protocols.workflow.plan import read_workflow
 
 SCRIPTS_MAX: Final = 50
 """How many of the files that a job names, directly or through other files, are read."""
@@ -23,7 +24,21 @@ _SCRIPT_SUFFIXES: Final = (".sh", ".bash", ".py", ".js", ".mjs", ".cjs", ".ts", 
 
 async def appears_to_push(steps: Sequence[Step], git: GitRepository, commit: str) -> bool:
     """Return whether steps push, or the scripts and local actions that they call. May raise GitReadError."""
-    texts, seen = [f"{step.run or ''}\n{step.uses or ''}" for step in steps], set[str]()
+    return await _finds_push([f"{step.run or ''}\n{step.uses or ''}" for step in steps], git, commit)
+
+
+async def list_pushing_jobs(path: str, text: str, git: GitRepository, commit: str) -> list[str]:
+    """Return the keys of the jobs that appear to push, also through a local workflow. May raise UserError."""
+    workflow, _, _ = read_workflow(path, text)
+    return [
+        job.key
+        for job in workflow.jobs
+        if await (_finds_push([job.call.uses], git, commit) if job.call else appears_to_push(job.steps, git, commit))
+    ]
+
+
+async def _finds_push(texts: Sequence[str], git: GitRepository, commit: str) -> bool:
+    seen = set[str]()
     while texts:
         texts = [_COMMENT.sub("", text) for text in texts]
         if any(map(_PUSH.search, texts)):

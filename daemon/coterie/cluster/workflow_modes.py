@@ -6,8 +6,9 @@ from typing import Final, Literal, cast, get_args
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.scheduling.repositories import build_topic
+from coterie_protocols.scheduling.run import Run
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 Mode = Literal["run", "moved", "shadow", "off"]
@@ -36,6 +37,22 @@ def get_mode(modes: Mapping[str, str], path: str) -> Mode:
     """Return a workflow's mode. One that a later release has introduced counts as `off`."""
     mode = modes.get(get_file_name(path)) or modes.get(OTHERS, "run")
     return cast(Mode, mode) if mode in get_args(Mode) else "off"
+
+
+def require_running_here(peer: Peer, run: Run) -> None:
+    """Raise NotAllowed if a run's workflow has since been left to the forge, which may have deployed a newer commit.
+
+    A pull request's run is exempt, because a branch rule may wait for its result.
+    """
+    original = peer.replica.runs.get_original(run)
+    origin, provenance = original.origin, peer.replica.coterie.repositories.get_provenance(original)
+    if origin is None or provenance is None or not provenance.is_fetched or origin.event.startswith("pull_request"):
+        return
+    if get_mode(read_modes(peer, provenance.repository_id), origin.file[1]) in ("off", "shadow"):
+        raise NotAllowed(
+            f"{get_file_name(origin.file[1])} no longer runs here, so this run could replace a newer deployment",
+            "reject or cancel the run, and deploy from the forge",
+        )
 
 
 def list_touched(peer: Peer, repository_id: str) -> list[str]:
