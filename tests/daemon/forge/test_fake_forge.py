@@ -108,3 +108,10 @@ def test_a_burst_of_writes_meets_the_secondary_rate_limit(github, monkeypatch):
         responses = [http.post(path, json={"state": "success", "context": "a"}) for _ in range(3)]
     assert [response.status_code for response in responses] == [201, 201, 403]
     assert "Retry-After" in responses[-1].headers
+
+
+def test_a_query_that_violates_the_published_schema_is_refused():
+    forge = FakeForge()
+    with httpx.Client(transport=forge.make_transport(), base_url=forge.url, headers=HEADERS) as http:
+        answer = http.post("/graphql", json={"query": "{ viewer { nonsense } }", "variables": {}}).json()
+    assert "Cannot query field 'nonsense' on type 'User'" in answer["errors"][0]["message"]
