@@ -48,6 +48,10 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
     if previous is None or previous.submission is None or previous.submission.op.is_debug:
         return {}
     rerun_tasks = select_tasks_to_rerun(previous, rerun, state.authority)
+    # Another plan may name approvers that the earlier expansions did not know, and only a new expansion asks them.
+    may_have_new_approvers = run.submission.op.plan != previous.submission.op.plan and any(
+        previous.specs[task].environment for task in rerun_tasks
+    )
     reused: dict[str, TaskResult] = {}
     for task, placeholder in previous.deferred.items():
         done, replacements = previous.get_task_state(task, state.authority).done, previous.get_replacements(task)
@@ -55,7 +59,8 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
             continue  # not replaced; handled in the next loop
         # A debug run has no gates, so it cannot reuse an expansion that created one.
         created = previous.get_combinations(task, state.authority) if run.submission.op.is_debug else ()
-        needs_approval = any(map(get_gate, (placeholder, *created))) and not rerun_tasks.isdisjoint(replacements)
+        has_gate = may_have_new_approvers or any(map(get_gate, (placeholder, *created)))
+        needs_approval = has_gate and not rerun_tasks.isdisjoint(replacements)
         if not needs_approval and rerun_tasks.isdisjoint(previous.get_needs(replacements[0])):
             combinations = reserve_tasks(run.submission.op, previous.get_combinations(task, state.authority))
             combinations = build_rerun_specs(combinations, previous, rerun, state.authority)

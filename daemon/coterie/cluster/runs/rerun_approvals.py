@@ -21,6 +21,7 @@ def renew_approvers(
     """Return the op and the plan with the approvers of the `shared` rules, which the job's machine will enforce.
 
     Only the `repeated` tasks of the `previous` run get new gates, because the others must match their reused results.
+    May raise InvalidWorkflow, as a new run would.
     """
     specs = (previous.specs[task] for task in repeated)
     if op.placement != "job" or not any(spec.environment or spec.protected or get_gate(spec) for spec in specs):
@@ -34,21 +35,21 @@ def renew_approvers(
         return op, submission
     environments = {**dict.fromkeys(approvers, ""), **submission.environments}
     submission = replace(submission, approvers=approvers, environments=environments)
-    gates = _plan_gates(submission)
+    required = build_gates(submission, submission.approvers, submission.options.has_rules_v3)
+    gated_jobs = {job.job for job in submission.plan.jobs if job.id in required}
+    planned = scope_tasks(build_task_specs(submission.plan, "job", required, submission.options), submission)
+    gates = {task.id: task for task in planned if get_gate(task)}
 
     def renew(task: TaskSpec) -> TaskSpec:
-        # A gate must not take the ID of another kind of placeholder, whose reused result would skip the approval.
-        gate = gates.get(task.id if get_gate(task) else "" if task.deferred else format_placeholder_id(task.id))
         replacements = previous.get_replacements(task.id) if task.deferred else ()
-        if gate is None or not any(name in repeated for name in (task.id, *replacements)):
+        if not any(name in repeated for name in (task.id, *replacements)):
+            return task
+        if task.deferred and not get_gate(task):
+            # The gate must not take this placeholder's ID, because a reused result would skip the approval.
+            expands_to_gates = task.job in gated_jobs and not task.role and submission.options.has_rules_v3
+            return replace(task, role="nested") if expands_to_gates else task
+        if (gate := gates.get(task.id if task.deferred else format_placeholder_id(task.id))) is None:
             return task
         return replace(gate, protected=task.protected, environment=task.environment, unprotected=task.unprotected)
 
     return replace(op, tasks=tuple(map(renew, op.tasks))), submission
-
-
-def _plan_gates(submission: Submission) -> dict[str, TaskSpec]:
-    """Return the gates that a new run would have, by ID. May raise InvalidWorkflow, as that run would."""
-    gates = build_gates(submission, submission.approvers, submission.options.has_rules_v3)
-    tasks = scope_tasks(build_task_specs(submission.plan, "job", gates, submission.options), submission)
-    return {task.id: task for task in tasks if get_gate(task)}

@@ -130,4 +130,5 @@ class JobValueResolver:
         approvers, prevents_self_review = split_approvers(approvers)
         names = " or ".join(name_approver(entry, self.peer.replica.members.get_name) for entry in approvers)
         names += " (other than whoever started the run)" if prevents_self_review else ""
-        return f"the environment {environment} requires approval from {names}, which this job does not have"
+        problem = f"the environment {environment} requires approval from {names}, which this job does not have"
+        return f"{problem}; to ask for it, rerun the job or start a new run"

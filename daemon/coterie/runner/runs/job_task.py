@@ -114,7 +114,7 @@ class JobTask:
         jobs = self.workflow.planned[self._key]
         if self._id == self._qualify(jobs[0].id if jobs[0].deferred else format_placeholder_id(self._key)):
             return jobs
-        if jobs[0].deferred:
+        if jobs[0].deferred or self._id.endswith(GATE_SUFFIX):
             return [job for job in self._list_combinations() if self._id == self._qualify(job.id + GATE_SUFFIX)]
         return [job for job in jobs if self._id == self._qualify(format_placeholder_id(job.id))]
 
