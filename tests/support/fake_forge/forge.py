@@ -160,9 +160,8 @@ class FakeForge:
             if self.queued_replies:
                 return self._add_date_header(self.queued_replies.pop(0))
             url = urlsplit(request.target)
-            prefix = next(
-                (candidate for candidate in PREFIXES[self.kind] if url.path.startswith(f"{candidate}/")), None
-            )
+            prefixes = ("",) if url.path.startswith("/login/oauth/") else PREFIXES[self.kind]
+            prefix = next((candidate for candidate in prefixes if url.path.startswith(f"{candidate}/")), None)
             if prefix is None:
                 return self._add_date_header(make_error_reply(404, "Not Found"))
             path = unquote("/graphql" if url.path == "/api/graphql" else url.path.removeprefix(prefix))

@@ -2,7 +2,9 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
+
+import structlog
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host
@@ -15,8 +17,12 @@ Permission = Literal["none", "read", "write"]
 
 ADMINISTRATOR_HINT: Final = "the token's account must be an administrator of the repository"
 """Gitea and Forgejo tell nobody else about the permissions of other users."""
+_TEAM_HINT: Final = "add the token's account to that team, or to the organization's owners"
+"""Gitea and Forgejo tell nobody else who is in a team."""
 _PERMISSIONS: Final[Mapping[str, Permission]] = {"read": "read", "write": "write", "admin": "write", "owner": "write"}
 _APPROVER: Final = re.compile(rf"@({ACCOUNT_NAME})(?:/({ACCOUNT_NAME}))?")
+
+log = structlog.get_logger(__name__)
 
 
 def parse_person(host: Host, user: Mapping[str, Any]) -> Person:
@@ -45,19 +51,27 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
         permission = _PERMISSIONS.get(document["permission"], "none")
     if api.host.kind == "github":
         return permission
-    if permission != "write":
-        permission = await _fetch_team_permission(api, full_name, person) or permission
+    for team in await _list_unit_teams(api, full_name) if permission != "write" else ():
+        if team.permission != permission and await _is_in_gitea_team(api, team.path, team.name, person):
+            permission = team.permission
+            break
     return "none" if permission == "none" or await _is_blocked(api, person) else permission
 
 
 async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
-    """Return a warning if the token certainly cannot check the authors of comment commands."""
+    """Return warnings if the token certainly cannot check the authors of comment commands."""
     if api.host.kind == "github":
         return []
     with (await api.get(f"/repos/{full_name}")).read() as repository:
         is_administrator = (repository.get("permissions") or {}).get("admin", True)
     advice = "give it that access, replace the token with `--with-token`, or use `--no-comment-commands`"
-    return [] if is_administrator else [f"comment commands do nothing, because {ADMINISTRATOR_HINT}; {advice}"]
+    if not is_administrator:
+        return [f"comment commands do nothing, because {ADMINISTRATOR_HINT}; {advice}"]
+    return [
+        f"comment commands and sign-in ignore the team {team.name}, whose members the token cannot read; {_TEAM_HINT}"
+        for team in await _list_unit_teams(api, full_name)
+        if not await _can_read_members(api, team.path)
+    ]
 
 
 async def _is_blocked(api: GitHubApi, person: Person) -> bool:
@@ -71,29 +85,55 @@ async def _is_blocked(api: GitHubApi, person: Person) -> bool:
     return response is not None and response.json_object().get("prohibit_login") is True
 
 
-async def _fetch_team_permission(api: GitHubApi, full_name: str, person: Person) -> Permission | None:
-    """Gitea's overall permission leaves out what a team grants for single units, such as the code."""
+class _UnitTeam(NamedTuple):
+    path: str
+    name: str
+    permission: Permission
+
+
+async def _list_unit_teams(api: GitHubApi, full_name: str) -> list[_UnitTeam]:
+    """Return the teams, writers first, that grant access to the code without Gitea's overall permission showing it."""
+
+    def parse(team: Mapping[str, Any]) -> _UnitTeam:
+        code = _PERMISSIONS.get((team.get("units_map") or {}).get("repo.code", ""), "none")
+        is_shown = team.get("permission") in ("admin", "owner")
+        return _UnitTeam(f"/teams/{int(team['id'])}", str(team["name"]), "none" if is_shown else code)
+
     try:
-        teams = await api.list_all(
-            f"/repos/{full_name}/teams",
-            lambda team: (int(team["id"]), (team.get("units_map") or {}).get("repo.code", "")),
-        )
+        teams = await api.list_all(f"/repos/{full_name}/teams", parse)
     except ApiError as error:
         if not is_denied(error) and error.status != 405:  # the owner is not an organization
             raise
-        return None
-    for wanted in ("write", "read"):
-        for id_, level in teams:
-            if _PERMISSIONS.get(level) == wanted and await _find(api, f"/teams/{id_}/members/{person.login}"):
-                return wanted
-    return None
+        return []
+    return [team for wanted in ("write", "read") for team in teams if team.permission == wanted]
+
+
+async def _is_in_gitea_team(api: GitHubApi, path: str, name: str, person: Person) -> bool:
+    """A team that is hidden from the token grants nothing, but must not void what a person has from elsewhere."""
+    try:
+        return await _find(api, f"{path}/members/{person.login}") is not None
+    except ApiError as error:
+        if not is_denied(error):
+            raise
+        log.warning("cannot read the members of a team", team=name, reason=error.message, hint=_TEAM_HINT)
+        return False
+
+
+async def _can_read_members(api: GitHubApi, path: str) -> bool:
+    try:
+        await api.get(f"{path}/members")
+    except ApiError as error:
+        if not is_denied(error):
+            raise
+        return False
+    return True
 
 
 async def is_team_member(api: GitHubApi, team: str, person: Person) -> bool:
     """Return whether a person belongs to the team `org/slug`. Call `fetch_permission` first, to verify the login."""
     path = await _find_team(api, team)
     if api.host.kind != "github":
-        return bool(path and await _find(api, f"{path}/members/{person.login}"))
+        return bool(path) and await _is_in_gitea_team(api, path, team, person)
     response = await _find(api, f"{path}/memberships/{person.login}") if path else None
     return response is not None and response.json_object().get("state") == "active"
 
@@ -102,7 +142,9 @@ async def resolve_approver(api: GitHubApi, text: str) -> str:
     """Return the entry in a list of approvers for `@login` or `@org/slug`. Raise UserError if there is none."""
     if (match := _APPROVER.fullmatch(text)) is None:
         raise UserError(f"invalid approver {text[:80]!r}", "use a member's name, @LOGIN or @ORGANIZATION/TEAM")
-    if match[2] and await _find_team(api, text[1:]):
+    if match[2] and (path := await _find_team(api, text[1:])):
+        if api.host.kind != "github" and not await _can_read_members(api, path):
+            raise UserError(f"the token cannot read the members of {text[1:]}", _TEAM_HINT)
         return format_team_approver(api.host.name, text[1:])
     if not match[2] and (response := await _find(api, f"/users/{match[1]}")):
         with response.read() as user:
