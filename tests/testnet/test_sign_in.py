@@ -112,6 +112,10 @@ WRITER = """
     await inspect("schedules");
     await button("Run now").click();
     await page.getByLabel("A note").fill("from a phone");
+    await page.getByLabel("Branch or tag").fill("absent");
+    await button("Run").click();
+    await page.getByRole("dialog").getByText("absent").waitFor();
+    await page.getByLabel("Branch or tag").fill("");
     await button("Run").click();
     await page.getByText("from a phone").waitFor();
     await button("Sign out").click();

@@ -38,7 +38,7 @@ from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_gate
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView
@@ -179,9 +179,9 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
         return gate.approvers, f"{lost.message}; {lost.hint}"
     names = " or ".join(name_approvers(gate, replica))
     names += " (other than whoever started the run)" if gate.prevents_self_review else ""
-    environments = ", ".join(gate.environments)
+    subject = "or a person with write access" if is_fork_request(run) else f"for {', '.join(gate.environments)}"
     command = "" if all(map(name_forge_approver, gate.approvers)) else f": {format_run_command('approve', run)}"
-    return gate.approvers, f"waiting for approval by {names} for {environments}{command}"
+    return gate.approvers, f"waiting for approval by {names} {subject}{command}"
 
 
 def _build_job_view(

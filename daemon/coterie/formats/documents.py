@@ -464,6 +464,7 @@ class RunRowDocument(TypedDict):
     run_attempt: NotRequired[int]
     is_automatic: NotRequired[bool]
     awaits_approval: NotRequired[bool]
+    shown_jobs: NotRequired[dict[str, int] | None]
     may_cancel: NotRequired[bool]
     commit_url: NotRequired[str]
     pull_request_url: NotRequired[str]

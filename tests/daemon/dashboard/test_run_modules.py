@@ -332,3 +332,42 @@ WINDOWS = register_script(
 
 def test_huge_section_renders_only_a_window(results: list[Any]) -> None:
     assert results[WINDOWS] == [[5, 200_004], [1_400_000, 1_599_999], [2_800_001, 3_000_000]]
+
+
+FOR_PEOPLE = register_script(
+    "api.js",
+    "return argument.map(([key, text]) => it.omitCommands(key, text));",
+    [
+        ("reason", "waiting for approval by desk or @ada for prod: coterie approve abc123"),
+        ("why", "waiting for approval by desk for prod: coterie approve abc123"),
+        ("title", "Document: coterie approve abc123"),
+        ("hint", "see: coterie workflow status abc123"),
+        ("hint", "check `coterie peer list`"),
+        ("hint", "ask another approver"),
+    ],
+)
+
+
+def test_people_are_not_told_to_run_commands(results: list[Any]) -> None:
+    assert results[FOR_PEOPLE] == [
+        "waiting for approval by desk or @ada for prod",
+        "waiting for approval by desk for prod",
+        "Document: coterie approve abc123",
+        "",
+        "ask a teammate who has a machine: check `coterie peer list`",
+        "ask another approver",
+    ]
+
+
+FOUND_JOBS = register_script(
+    "run/jobnames.js",
+    "return argument[1].map((id) => it.findJob(argument[0], id)?.id ?? null);",
+    [
+        [make_job("a", cell="..."), make_job("b", cell="approval gate"), make_job("c"), make_job("d", cell="1")],
+        ["a", "b", "c (approval gate)", "d (...)", "e", None],
+    ],
+)
+
+
+def test_the_page_of_a_job_follows_it_through_its_approval(results: list[Any]) -> None:
+    assert results[FOUND_JOBS] == ["a (...)", "b (approval gate)", "c", "d (1)", None, None]

@@ -7,9 +7,11 @@ from unittest.mock import AsyncMock
 
 import httpx
 import pytest
+from pydantic_core import to_jsonable_python
 
 from coterie.app.web_server import build_web_server
 from coterie.cli.render.formatting import format_cancellation
+from coterie.cli.render.run_list import describe_row
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.links import RunLinks
@@ -279,6 +281,7 @@ async def test_only_a_signed_in_writer_approves_a_fork(world: World) -> None:
     open_pull_request(world.github, {"b": "1"}, fork="bob/app")
     await harness.poll()
     [request] = world.list_runs()
+    assert "or a person with write access: coterie approve" in request.jobs[0].reason
     links = RunLinks(harness.peer, node.peer_harness.key, url)
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
     config = RunLinksConfig(url=url, sign_in={"forge": world.github.url, "client_id": "client"})
@@ -313,3 +316,18 @@ async def test_an_idle_poll_costs_no_more_with_comment_commands(
             await world.harness.poll()
         counts.append(len(world.github.requests))
     assert counts[0] == counts[1] == (1 if is_batched else 4)
+
+
+async def test_lists_count_called_jobs_once_and_deployments_have_names(world: World) -> None:
+    node, called = world.harness.node, f"{WORKFLOWS_DIR}/called.yml"
+    job = "a: {name: Ship it, runs-on: ubuntu-latest, environment: prod, steps: [{run: 'true'}]}"
+    files = {DEPLOY: f"on: push\njobs: {{call: {{uses: ./{called}}}}}", called: f"on: workflow_call\njobs: {{{job}}}"}
+    world.github.state.push("acme/app", files)
+    await world.harness.poll()
+    view, overview = await node.wait_for_status(world.list_runs()[-1].run, "success"), OverviewService(node.service)
+    row = to_jsonable_python(await overview.get_row(view.run))
+    assert (describe_row(row).done, row["jobs"]) == ("1 job", {"success": 2})
+    del row["shown_jobs"]  # as from an older daemon
+    assert describe_row(row).done == "2 jobs"
+    [environment] = (await overview.list_deployments(row["repository"])).environments
+    assert (environment.current.job, environment.current.job_name) == ("call / a", "call / Ship it")

@@ -59,7 +59,17 @@ async def test_failed_tests_take_the_place_of_log_lines():
     tests = JobTestsView(0, 3, 0, (FailedTest("", "sum\x1b[2J", "1 != 2\nmore", ""),), "")
     change = await summarize(make_job_view("test", "failure"), log=[f"{T1} noise"], tests=tests)
     message = build_change_notification("id", "office", "desk", [change], 0, 0).message
-    assert "\n| sum failed: 1 != 2\n| and 2 more failed tests\nsee:" in message
+    assert ": 3 tests failed\n| sum failed: 1 != 2\n| and 2 more failed tests\n" in message
+    assert "noise" not in message
+
+
+async def test_people_are_not_told_to_run_a_command():
+    daemon, change = FakeDaemon(), ResultChange(SUBJECT, RunId(RUN), "approval", job="deploy")
+    job = replace(make_job_view("deploy", "waiting"), approvers=("team:git.example.org/acme/ops",))
+    daemon.run_views = {RUN: make_run_view(RUN, "running", (job,))}
+    summary = await ChangeSummarizer(daemon, lambda peer: "desk").summarize(change)
+    assert "approval by @acme/ops\n" in build_change_notification("1", "home", "desk", [summary], 0, 0).message
+    assert summary.command == "coterie status abcdefghijkl"
 
 
 async def test_only_the_first_failed_jobs_are_summarized():

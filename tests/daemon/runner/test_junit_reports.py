@@ -100,6 +100,7 @@ async def test_a_bad_report_is_a_problem_and_spares_the_others(
     results = await read(make_report("good"), report)
     assert [test.name for test in results.failures] == ["good"]
     assert problem in results.problem
+    assert (await read(report, report)).problem.endswith("(and 1 more problem)")
 
 
 async def test_failures_are_limited_and_outweigh_passes_of_the_same_name():

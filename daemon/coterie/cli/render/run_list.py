@@ -10,6 +10,7 @@ from coterie.cli.render.formatting import (
     format_duration,
     format_run_time,
     get_run_conclusion,
+    list_shown_jobs,
     name_job,
     seconds_between,
     shorten_run_id,
@@ -49,7 +50,8 @@ class ListedRun(NamedTuple):
 
 def describe_row(row: RunRowDocument) -> ListedRun:
     """Describe a run of the coterie. An older daemon omits the repository and the actor."""
-    total, attempt, failure = sum(row["jobs"].values()), row.get("run_attempt", 1), row["failure"]
+    counts = row.get("shown_jobs") or row["jobs"]
+    total, attempt, failure = sum(counts.values()), row.get("run_attempt", 1), row["failure"]
     branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
     return ListedRun(
         shorten_run_id(row["run"]),
@@ -65,7 +67,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         row["title"],
         row.get("person") or row.get("actor") or ("" if row.get("is_automatic") else row["submitter"]),
         row["event"],
-        _format_progress(total - sum(row["jobs"].get(status, 0) for status in _UNFINISHED), total),
+        _format_progress(total - sum(counts.get(status, 0) for status in _UNFINISHED), total),
         row["submitted_at"],
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
         f"{failure.get('job_name') or failure['job']}: {failure['message']}" if failure else "",
@@ -96,14 +98,15 @@ def get_local_source(document: RunOrExecutionDocument) -> "LocalSource | None":
 
 def describe_run(run: RunDocument) -> ListedRun:
     """Describe a local run, or a run of a daemon that is too old to have summaries."""
-    finished = sum(job["status"] not in _UNFINISHED for job in run["jobs"])
+    jobs = list_shown_jobs(run)
+    finished = sum(job["status"] not in _UNFINISHED for job in jobs)
     listed = ListedRun(
         shorten_run_id(run["run"]),
         "local" if "folder" in run else "run",
         format_status(get_run_conclusion(run)),
         run["workflow"],
         event=run["event"],
-        done=_format_progress(finished, len(run["jobs"])),
+        done=_format_progress(finished, len(jobs)),
         submitted=run["submitted_at"],
         duration=format_duration(seconds_between(run["submitted_at"], run["ended_at"])),
     )

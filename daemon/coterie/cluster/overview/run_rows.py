@@ -20,6 +20,7 @@ from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.scheduling.run import Run
 
 CONCURRENT_FETCHES_MAX: Final = 8
@@ -82,6 +83,7 @@ class RunRowBuilder:
     def _build_row(self, entry: IndexEntry, run: RunView) -> RunRow:
         commit = self.get_commit(entry)
         waiting = [] if any(job.status == "running" for job in run.jobs) else find_blocked_jobs(run.jobs)
+        callers = {job.id.rpartition(CALL_SEPARATOR)[0] for job in run.jobs}
         row = RunRow(
             run=run.run,
             workflow=run.workflow,
@@ -95,6 +97,7 @@ class RunRowBuilder:
             submitted_at=run.submitted_at,
             ended_at=run.ended_at,
             jobs=Counter(job.status for job in run.jobs),
+            shown_jobs=Counter(job.status for job in run.jobs if job.id not in callers),
             failure=self._failures.get(run),
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,

@@ -101,6 +101,8 @@ class RunRow:
     cancelled_by: str = ""
     """The name of the member that cancelled the run, even if that came too late to have an effect."""
     cancelled_at: str | None = None
+    shown_jobs: Mapping[str, int] | None = None
+    """Like `jobs`, without the callers of reusable workflows whose jobs are counted."""
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

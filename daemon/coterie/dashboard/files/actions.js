@@ -5,6 +5,8 @@ import { Request } from "./context.js";
 import { navigate } from "./router.js";
 import { Button, html, buildJobPath, useState } from "./components.js";
 
+const FORK_REQUEST_FILE = "fork-approval";
+
 const buildApiPath = (run) => `/v1/workflows/${encodeURIComponent(run)}`;
 
 /** Cancel a run's running and pending jobs. */
@@ -25,7 +27,7 @@ export function Approval({ run, job, name, environments, commit, request, isReje
   const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });
   return html`<div class="decision">
     <${Request} row=${request} />
-    <p>${isRejectOnly ? "You started this run, so you cannot approve it. Reject" : "Approve"} ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}for <b>${environments.join(", ")}</b>?</p>
+    <p>${isRejectOnly ? "You started this run, so you cannot approve it. Reject" : "Approve"} ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}${request?.file === FORK_REQUEST_FILE ? "from a fork" : html`for <b>${environments.join(", ")}</b>`}?</p>
     <input type="text" aria-label="Comment on ${name}" placeholder="Comment" value=${comment}
       onInput=${(event) => setComment(event.target.value)} />
     ${isRejectOnly ? null : html`<${Button} kind="main" onPress=${() => submitDecision(false)}>Approve<//>`}

@@ -210,7 +210,16 @@ function cacheResponse(path, data) {
   if (cache.size > CACHE_ENTRIES_MAX) cache.delete(cache.keys().next().value);
 }
 
-const requestJson = async (path, body) => (await request(path, body)).json();
+/** Adapt the daemon's advice for people who have no machine, and so cannot run commands. A reviver for JSON.parse. */
+export function omitCommands(key, value) {
+  if (typeof value !== "string") return value;
+  if (key === "reason" || key === "why") return value.replace(/^(waiting for approval .*): coterie approve \w+$/, "$1");
+  if (key !== "hint" || !/(^|`|: )coterie [a-z]/.test(value)) return value;
+  return value.startsWith("see: ") ? "" : `ask a teammate who has a machine: ${value}`;
+}
+
+const parseJson = async (response) => JSON.parse(await response.text(), IS_REMOTE ? omitCommands : undefined);
+const requestJson = async (path, body) => parseJson(await request(path, body));
 
 /** Send a GET request, or a POST request if `body` is given. Throws ApiError. */
 async function request(path, body) {
@@ -227,7 +236,7 @@ async function request(path, body) {
   updateClockSkew(response);
   updateState({ connected: true, signedIn: response.ok || (state.signedIn && response.status !== 401) });
   if (response.ok) return response;
-  const problem = await response.json().catch(() => ({}));
+  const problem = await parseJson(response).catch(() => ({}));
   throw new ApiError(problem.detail ?? response.statusText, problem.hint, response.status);
 }
 

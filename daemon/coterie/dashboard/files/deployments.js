@@ -27,9 +27,9 @@ function Environment({ environment, current, history, mayDeploy }) {
           <${Commit} sha=${item.commit.sha} url=${item.commit.url} /> <a href=${buildJobPath(item.run)}><b>${item.commit.title || item.job || item.run.slice(0, 12)}</b></a></span>
         <${RelativeTime} at=${item.ended_at} />
       </div>
-      <p class="inset quiet-text">${[item.job, item.is_interrupted && "interrupted and may be incomplete", item.ref, item.is_trial && "with uncommitted changes", item.requested_by && `requested by ${item.requested_by}`, item.approval].filter(Boolean).join(" · ")}</p>
+      <p class="inset quiet-text">${[item.job_name || item.job, item.is_interrupted && "interrupted and may be incomplete", item.ref, item.is_trial && "with uncommitted changes", item.requested_by && `requested by ${item.requested_by}`, item.approval].filter(Boolean).join(" · ")}</p>
       ${mayDeploy && item.status === "success" && item !== history[0] ? html`<${Button} onPress=${() => rerun(item.run, item.job ? { job: item.job } : {})}
-        confirmText="Deploy ${item.commit.sha.slice(0, 7)} to ${environment} again? This reruns ${item.job ? `the job ${item.job}, and the jobs that depend on it` : "all jobs of the run"}.">Deploy again<//>` : null}
+        confirmText="Deploy ${item.commit.sha.slice(0, 7)} to ${environment} again? This reruns ${item.job ? `the job ${item.job_name || item.job}, and the jobs that depend on it` : "all jobs of the run"}.">Deploy again<//>` : null}
     </li>`)}</ul>
   </article>`;
 }

@@ -11,7 +11,7 @@ import { Annotations } from "./run/annotations.js";
 import { expandReusableWorkflows } from "./run/reusable.js";
 import { VISIBLE_FAILURES_MAX, Failures } from "./run/failures.js";
 import { Graph } from "./run/graph.js";
-import { getFullName } from "./run/jobnames.js";
+import { findJob, getFullName } from "./run/jobnames.js";
 import { JobTable } from "./run/jobtable.js";
 import { JobPage } from "./run/job.js";
 import { countByStatus } from "./run/layout.js";
@@ -35,13 +35,12 @@ export function RunPage({ run: id, job: jobId }) {
   const getPeerName = usePeerNames(data);
   const { steps, tests, isLoaded } = useSteps(path, data, jobId);
   const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(data.jobs, steps) }, [data, steps]);
-  const job =
-    run?.jobs.find((candidate) => candidate.id === jobId) ??
-    data?.jobs.find((candidate) => [jobId, `${jobId} (...)`].includes(candidate.id) || `${candidate.job} (...)` === jobId); // a job that calls a reusable workflow, or one whose placeholder has or has not been expanded
+  const job = run?.jobs.find((candidate) => candidate.id === jobId) ?? (data && findJob(data.jobs, jobId)); // only `data` has callers
   useTitle(run, job ? getFullName(job) : jobId);
   if (!run) return error ? html`<h1>Run ${shortenRunId(id)}</h1><${ErrorMessage} error=${error} />` : null;
   const pageProps = { run, row, getPeerName, steps, localPeer: IS_REMOTE ? SIGNED_IN_APPROVER : status?.peer };
-  if (jobId && !job) return isLoaded ? html`<${JobNotFound} run=${run} job=${jobId} />` : null;
+  const mayExist = !run.ended_at || run.jobs.some((other) => other.job === jobId); // a job that is yet to be planned, or a matrix
+  if (jobId && !job && !mayExist) return isLoaded ? html`<${JobNotFound} run=${run} job=${jobId} />` : null;
   return html`<div class="run-page">
     ${job ? html`<${JobPage} ...${pageProps} job=${job} />` : html`<${Overview} ...${pageProps} tests=${tests} />`}
     ${error ? html`<${ErrorMessage} error=${error} />` : null}

@@ -98,7 +98,7 @@ function Row({ row, maySubmit }) {
       ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
       ${row.cancelled_by && row.status === "success" ? html`<p class="quiet-text">cancelled too late by ${row.cancelled_by} <${RelativeTime} at=${row.cancelled_at} /></p>` : null}
       ${row.why ? html`<p class="quiet-text">${row.why}</p>` : null}
-      ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.jobs)}</p>` : null}
+      ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
     </td>
     <td class="origin"><${Trigger} row=${row} /></td>
     <td class="when"><${RelativeTime} at=${row.submitted_at} /></td>

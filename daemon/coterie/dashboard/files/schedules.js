@@ -6,6 +6,7 @@ import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html
 import { Form } from "./forms.js";
 
 const MANUAL_EVENT = "workflow_dispatch";
+const REF_FIELD = "the ref"; // no input's name has a space
 
 export function Page() {
   const { data, error } = useLiveQuery("/v1/registrations", (change) => change.coterie || change.runs.length > 0);
@@ -50,7 +51,7 @@ function RunButton({ workflow }) {
   if (!isManual && (IS_REMOTE || !workflow.schedules.length)) return null;
   const onPress = async () => {
     const declaredInputs = isManual ? (await get(`/v1/registrations/inputs?name=${encodeURIComponent(workflow.name)}`)).inputs : [];
-    if (!declaredInputs.length) return startWorkflow(workflow, {});
+    if (!declaredInputs.length && !IS_REMOTE) return startWorkflow(workflow, {});
     setInputs(declaredInputs);
     dialog.current.showModal();
   };
@@ -66,6 +67,7 @@ function RunButton({ workflow }) {
 /** Convert workflow inputs to a JSON Schema for `Form`. */
 function buildSchema(inputs) {
   const properties = Object.fromEntries(inputs.map((input) => [input.name, buildField(input)]));
+  if (IS_REMOTE) properties[REF_FIELD] = { title: "Branch or tag, if not the default branch", type: "string" };
   return { properties, required: inputs.filter((input) => input.required).map((input) => input.name) };
 }
 
@@ -78,10 +80,10 @@ function buildField({ name, type, options, description, default: defaultValue })
 /** Convert values to strings; the workflow's input declarations determine their types. */
 const stringifyValues = (values) => Object.fromEntries(Object.entries(values).map(([name, value]) => [name, String(value)]));
 
-async function startWorkflow(workflow, inputs) {
+async function startWorkflow(workflow, { [REF_FIELD]: ref, ...inputs }) {
   const isManual = workflow.events.includes(MANUAL_EVENT);
   const event = isManual ? MANUAL_EVENT : "schedule";
-  const payload = isManual ? {} : { schedule: workflow.schedules[0].cron };
+  const payload = isManual ? { ref } : { schedule: workflow.schedules[0].cron };
   const { outcomes } = await post("/v1/triggers", { event, payload, inputs, workflow: workflow.name });
   if (!outcomes[0].run) throw new Error(`not started: ${outcomes[0].reason}`);
   navigate(buildJobPath(outcomes[0].run));

@@ -187,14 +187,19 @@ def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str
         yield change.url
     if change.waiting_job:
         name = change.waiting_job_name or change.waiting_job
-        yield f"job {name} waits for approval by {' or '.join(change.approvers)}: {change.command}"
+        command = f": {change.command}" if change.command.startswith("coterie approve") else ""
+        yield f"job {name} waits for approval by {' or '.join(change.approvers)}{command}"
     if change.is_revision:
         yield "this replaces the provisional result of the same run"
     for job in change.jobs:
         step = f", step {job.step}" if job.step else ""
         machine = f", on {job.machine}" if job.machine else ""
-        yield f"job {job.title}{step}{machine}: {format_error(job)}"
-        yield from (f"| {line}" for line in (*format_tests(job), *job.lines))
+        tests = (
+            [f"{job.failed_tests:,} test{'s' * (job.failed_tests > 1)} failed", *format_tests(job)] if job.tests else []
+        )
+        first, *rest = (*tests, format_error(job), *job.lines)
+        yield f"job {job.title}{step}{machine}: {first}"
+        yield from (f"| {line}" for line in rest)
         yield f"see: {job.command}"
     if change.jobs_left_out:
         yield f"{change.jobs_left_out} more jobs failed: {change.command}"

@@ -22,6 +22,7 @@ from coterie.monitoring.notifications.result_changes import ResultChange, Workfl
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
@@ -91,7 +92,7 @@ class ChangeSummarizer:
         waiting_names = format_names([job.name for job in waiting if job.name not in ("", job.id)]) if waiting else ""
         commit = await self.details.fetch_commit(change.run) if self.details else CommitInfo()
         steps = await self.daemon.fetch_steps(run.run, summaries=False) if failed else ()
-        short_id = run.run[:RUN_CHARS_SHOWN]
+        short_id, asks_only_people = run.run[:RUN_CHARS_SHOWN], approvers and all(map(name_forge_approver, approvers))
         return ChangeSummary(
             result=change.result,
             title=sanitize_line(run.workflow),
@@ -101,7 +102,7 @@ class ChangeSummarizer:
             event=sanitize_line(run.event),
             run=run.run,
             ended_at=run.ended_at,
-            command=f"coterie {'approve' if change.job else 'status'} {short_id}",
+            command=f"coterie {'approve' if change.job and not asks_only_people else 'status'} {short_id}",
             jobs=tuple(
                 [await self._summarize_job(run, diagnose_failure(job, steps), is_detailed) for job in failed[:JOBS_MAX]]
             ),

@@ -89,7 +89,9 @@ class ReportReader:
         ids = dict.fromkeys(self._compute_ids(passed))
         for test_id in self._compute_ids(list(self._failed)):  # two names can become equal when they are masked
             ids.pop(test_id, None)
-        problem = self._clean(next(iter((*self._problems, *other_problems)), ""), TEST_TEXT_CHARS_MAX)
+        first, *others = (*self._problems, *other_problems) or ("",)
+        count = f" (and {len(others)} more problem{'s' * (len(others) > 1)})" if others else ""
+        problem = self._clean(first, TEST_TEXT_CHARS_MAX - len(count)) + count
         described = list(filter(None, self._failed.values()))
         parents = {(test.suite, test.name.rpartition("/")[0]) for test in described}  # in Go, a subtest fails these too
         failures = tuple(sorted(described, key=lambda test: (test.suite, test.name) in parents))

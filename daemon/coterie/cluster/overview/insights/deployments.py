@@ -117,7 +117,7 @@ async def _describe_environment(sources: Sources, name: str, newest: Sequence[De
 
 def _describe(sources: Sources, deployment: DeployedJob, url: str) -> DeploymentView:
     entry, task = deployment.entry, deployment.id
-    commit = sources.rows.get_commit(entry)
+    commit, jobs = sources.rows.get_commit(entry), sources.rows.build_view(entry.run).jobs
     return DeploymentView(
         run=entry.run.id,
         job=deployment.job,
@@ -127,7 +127,8 @@ def _describe(sources: Sources, deployment: DeployedJob, url: str) -> Deployment
         commit=CommitView(commit.head, commit.title, commit.author, commit.url),
         url=url,
         requested_by=sources.rows.name_requester(entry),
-        approval=next((job.approval for job in sources.rows.build_view(entry.run).jobs if job.id == task), ""),
+        approval=next((job.approval for job in jobs if job.id == task), ""),
         is_trial=entry.origin.is_trial,
         is_interrupted=deployment.is_interrupted,
+        job_name=next((job.name for job in jobs if job.id == deployment.job), ""),
     )

@@ -67,6 +67,8 @@ class DeploymentView:
     approval: str
     is_trial: bool
     is_interrupted: bool = False
+    job_name: str = ""
+    """The name to show for `job`, or empty if that stands for several jobs."""
 
 
 @dataclass(frozen=True, slots=True)

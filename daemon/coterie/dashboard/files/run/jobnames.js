@@ -3,6 +3,12 @@
 /** Return whether a job is a placeholder for a matrix that cannot be expanded until its dependencies finish. */
 export const isUnexpanded = (job) => job.id === `${job.job} (...)`;
 
+/** Return the job with this ID, or else the placeholder that stands for it, or a job that has replaced this placeholder. */
+export function findJob(jobs, id) {
+  const strip = (text) => text.replace(/ \((\.\.\.|approval gate)\)$/, "");
+  return jobs.find((job) => job.id === id) ?? (id ? jobs.find((job) => strip(job.id) === strip(id) || `${job.job} (...)` === id) : undefined);
+}
+
 /** Return a job's full display name. */
 export const getFullName = (job) => (job.name && job.name !== job.id ? job.name : isUnexpanded(job) ? job.job : job.id);
 
