@@ -197,9 +197,9 @@ def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str
         tests = (
             [f"{job.failed_tests:,} test{'s' * (job.failed_tests > 1)} failed", *format_tests(job)] if job.tests else []
         )
-        first, *rest = (*tests, format_error(job), *job.lines)
-        yield f"job {job.title}{step}{machine}: {first}"
-        yield from (f"| {line}" for line in rest)
+        lines = [*tests, format_error(job), *job.lines]
+        yield f"job {job.title}{step}{machine}: {lines[0]}"
+        yield from (f"| {line}" for line in lines[1:])
         yield f"see: {job.command}"
     if change.jobs_left_out:
         yield f"{change.jobs_left_out} more jobs failed: {change.command}"
