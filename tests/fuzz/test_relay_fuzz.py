@@ -42,6 +42,7 @@ BATCH = {"operation": "download", "objects": [{"oid": OID, "size": 1}], "ref": {
 REQUESTS = (
     ("GET", "/api/v1/repos/acme/app/issues/1/timeline?page=2&sudo=root", ""),
     ("GET", "/api/v1/repos/acme/app/compare/main...acme:fix", ""),
+    ("GET", "/api/v1/repos/acme/app/compare/..acme:/..acme:/other/readme", ""),
     ("GET", "/api/v1/repos/acme/app/contents/a/%2e%2e/%252e%252e/hooks", ""),
     ("GET", "/api/v1/repos/acme/other/releases/assets/1", ""),
     ("POST", "/api/v1/repos/acme/app/releases", '{"tag_name": "v1"}'),

@@ -209,6 +209,7 @@ async def test_a_token_reveals_nothing_from_private_repositories_on_gitea(tmp_pa
             assert "SECRET" in str(gitea.request("GET", f"/repos/acme/open/{path}")), path
             assert "SECRET" not in (await job.call_api("GET", f"/repos/acme/open/{path}")).text, path
         assert "Neighbor" in (await job.call_api("GET", "/repos/acme/open/issues/1/timeline")).text
+        assert "SECRET" not in (await job.call_api("GET", "/repos/acme/open/compare/..acme:/..acme:/vault/issues")).text
         pull = {"title": "Fix", "head": "hidden:fix", "base": "main"}
         assert (await job.call_api("POST", "/repos/acme/open/pulls", pull)).status_code == 403
 

@@ -205,6 +205,13 @@ async def test_unlisted_routes_and_forks_never_get_the_credential(tmp_path):
     assert received[-1].url.path == f"{PREFIX}/compare/main...fix"
 
 
+async def test_removing_the_owner_from_a_comparison_leads_to_no_other_route(tmp_path):
+    async with open_job(tmp_path, {"contents": "read"}) as (job, received):
+        for path in ("acme:../hooks", "..acme:/..acme:/vault/readme", "acme/app:..", "acme:./a", "acme:/a"):
+            assert (await job.call_api("GET", f"{PREFIX}/compare/{path}")).status_code == 400, path
+    assert not received
+
+
 async def test_a_job_cannot_imitate_coterie_for_a_reader(tmp_path):
     names = ("\u200bcoterie: x", "\uff43oterie\uff1a x", "c\u043eterie : x", "\u3164Coterie: x")
     unmarked = format_comment("abc", (), is_finished=True).replace(MARKER, "<!-- x -->")

@@ -22,7 +22,7 @@ from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.job_quota import JobQuota
 from coterie.forge.relay.lfs_relay import LFS_PATH, LfsRelay
 from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.upstream import Upstream
+from coterie.forge.relay.upstream import Upstream, require_unambiguous_path
 from coterie.forge.repositories.forge_queries import fetch_status
 from coterie.forge.responses import ApiError, is_denied
 from coterie.forge.shared_actions import is_shared_with
@@ -31,7 +31,6 @@ from coterie.runner.service.http import HttpRequest, Response, build_json_respon
 from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import BadMessage, UserError
 
-_AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
 _GIT_PATH: Final = re.compile(r"(.*?)(?:\.git)?(/info/refs|/git-(?:upload|receive)-pack|/info/lfs/.*)")
 _API_PATH: Final = re.compile(r"/api/(v1|v3|uploads|graphql)(/.*|)")
 _OTHER_REPOSITORY: Final = re.compile(r"/repos/([\w.-]+/[\w.-]+)(/.+|)", re.ASCII)
@@ -58,8 +57,7 @@ class RelayConnection:
         try:
             if not self.is_active():
                 raise RelayError("the job's token has expired")
-            if _AMBIGUOUS_PATH.search(request.path):
-                raise RelayError("invalid path", 400)
+            require_unambiguous_path(request.path)
             return await self._route(request, Upstream(self.rules.http, self._resources))
         except RelayError as error:
             return build_error_response(request, error.status, str(error))

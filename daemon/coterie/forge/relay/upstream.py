@@ -29,6 +29,7 @@ _RESPONSE_HEADERS: Final = (
     *("last-modified", "link", "location", "retry-after", "www-authenticate", "x-total-count"),
     *(f"x-ratelimit-{name}" for name in ("limit", "remaining", "reset", "resource", "used")),
 )
+_AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
 _GITHUB_CONTENT: Final = "githubusercontent.com"
 _HTTPS_SERVER: Final = re.compile(r"https://([a-z0-9.:-]+)/")
 _RESERVED_PARAMETERS: Final = frozenset({"sudo", "token", "access_token", "_method", "callback"})
@@ -55,6 +56,7 @@ class Upstream:
 
         A `body` of bytes is JSON that replaces both the request's body and its query.
         """
+        require_unambiguous_path(path)  # it may have been derived from the request's path since that was checked
         sent = {"accept-encoding": "identity"}
         sent |= {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
         query = parse_qsl(request.raw_query, keep_blank_values=True)
@@ -101,6 +103,12 @@ class Upstream:
         self.resources.push_async_callback(response.aclose)
         received = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
         return Response(response.status_code, received, _RawBody(response))
+
+
+def require_unambiguous_path(path: str) -> None:
+    """Raise RelayError if a client, a proxy or the forge could normalize a decoded path into another one."""
+    if _AMBIGUOUS_PATH.search(path):
+        raise RelayError("invalid path", 400)
 
 
 def _is_download_url(url: str, host: Host) -> bool:
