@@ -1,5 +1,6 @@
 """Tests that a run link shows one run, read-only, until it is revoked, and that a badge shows only a status."""
 
+import time
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -63,6 +64,15 @@ async def test_links_work_behind_a_proxy_that_changes_the_prefix(tmp_path: Path,
         assert "installRouter" in (await fetch(web, forwarded_prefix + script))[1]
         assert (await web.browser.get(f"{path}/0", headers={"accept": "text/html"})).headers["location"] == "jobs/build"
         assert (await fetch(web, f"{path}/9"))[0] == 404
+
+
+@pytest.mark.parametrize("part", ["/assets/a", "/assets/a/a.", "/runs/a", "/badges/a", "a."])
+async def test_a_long_path_is_rejected_quickly(tmp_path: Path, part: str) -> None:
+    """No rate limit applies to a request without a link, and routing it blocks the event loop."""
+    async with create_harness(tmp_path).start() as web:
+        start_s = time.thread_time()
+        status, _ = await fetch(web, f"/assets/a/{part * (60_000 // len(part))}!")
+        assert (status, time.thread_time() - start_s < 0.5) == (404, True)
 
 
 async def test_a_script_gets_the_end_of_a_log_as_plain_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

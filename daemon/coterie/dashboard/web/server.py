@@ -39,7 +39,8 @@ RECHECK_S: Final = 30.0
 # A reverse proxy may forward links, badges and assets with any prefix.
 _LINK: Final = re.compile(r"/runs/(?P<run>[a-z0-9]{1,128})/(?P<token>[A-Za-z0-9]{64,128})(?P<rest>/.*)?\Z", re.DOTALL)
 _BADGE: Final = re.compile(r"/badges/(?P<repository>[0-9a-f]{1,64})/(?P<token>[A-Za-z0-9]{1,128})\.svg\Z")
-_ASSET: Final = re.compile(rf"{ASSETS_PATH}[0-9a-f]+/[\w./-]+\.\w+\Z")
+_ASSET: Final = re.compile(rf"(?>.*(?={ASSETS_PATH}))({ASSETS_PATH}[0-9a-f]+/[\w./-]+\.\w+)", re.DOTALL)
+"""The atomic group selects the last ASSETS_PATH. Trying each one would take quadratic time, before any rate limit."""
 _INVALID_LINK: Final = "this link is invalid or has been revoked"
 _UNAVAILABLE: Final = "the server is busy, or this data has expired or is on a machine that is offline"
 _BADGE_HEADERS: Final = {"cache-control": f"max-age={CACHE_S}", "cross-origin-resource-policy": "cross-origin"}
@@ -101,8 +102,8 @@ class WebServer:
             await self._serve_link(api, request, link, send)
         elif is_read and (badge := _BADGE.search(path)):
             await self._serve_badge(request, badge, send)
-        elif is_read and (asset := _ASSET.search(path)):
-            await build_file_response(request, self._files.get_asset(asset[0]), CACHE_IMMUTABLE)(scope, receive, send)
+        elif is_read and (asset := _ASSET.fullmatch(path)):
+            await build_file_response(request, self._files.get_asset(asset[1]), CACHE_IMMUTABLE)(scope, receive, send)
         elif sign_in is None:
             raise NotFound(_INVALID_LINK)
         else:
