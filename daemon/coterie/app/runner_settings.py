@@ -4,6 +4,7 @@ import os
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote, urlsplit
 
 import trio
 
@@ -84,8 +85,10 @@ def build_strict_settings(settings: "Settings") -> StrictSettings | None:
     """Return the settings of the strict sandbox, or None if untrusted jobs run like any other."""
     if settings.untrusted_isolation != "strict":
         return None
-    local = () if settings.action_mirrors_public else (settings.action_mirrors, *settings.action_overrides.values())
-    hidden = tuple(filter(None, (settings.action_cache, *local)))
+    url = urlsplit(settings.action_url)
+    url_dir = Path(unquote(url.path)) if url.scheme == "file" else None
+    local = (settings.action_mirrors, url_dir, *settings.action_overrides.values())
+    hidden = tuple(filter(None, (settings.action_cache, *(() if settings.action_mirrors_public else local))))
     return StrictSettings(settings.untrusted_shows, settings.untrusted_reaches, hidden)
 
 

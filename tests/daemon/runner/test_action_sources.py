@@ -246,7 +246,7 @@ async def serve_hub(hub: Path, status: dict[str, int]):
         command = ["git", "upload-pack", "--stateless-rpc", str(hub / "me/hello")]
         is_discovery = request.method == "GET"
         command[2:2] = ["--advertise-refs"] if is_discovery else []
-        output = subprocess.run(command, input=request.body, capture_output=True, check=True).stdout
+        output = subprocess.run(command, input=request.body, capture_output=True, check=False).stdout
         prefix, kind = (b"001e# service=git-upload-pack\n0000", "advertisement") if is_discovery else (b"", "result")
         return Reply(200, {"Content-Type": f"application/x-git-upload-pack-{kind}"}, (prefix + output,))
 
@@ -315,6 +315,20 @@ async def test_a_repository_that_was_public_shares_no_commit_that_needed_credent
         for status["anonymous"], ref in ((503, "main"), (401, git(hub / "me/hello", "rev-parse", "main"))):
             with pytest.raises(ActionNotFound):
                 await download_action_file(sources.for_untrusted(), tmp_path / "c", f"me/hello@{ref}")
+
+
+async def test_a_public_repository_does_not_unlock_the_cached_commits_of_its_namesake(
+    hub: Path, tmp_path: Path
+) -> None:
+    private_commit, cache = git(hub / "me/hello", "rev-parse", "main"), tmp_path / "cache"
+    await download_action_file(ActionSources(url=hub.as_uri(), cache=cache), tmp_path / "a", "me/hello@main")
+    git(tmp_path, "init", "-q", "public/me/hello")
+    git(tmp_path / "public/me/hello", "commit", "-q", "--allow-empty", "-m", "squashed")
+    async with serve_hub(tmp_path / "public", status := {"anonymous": 200}) as web:
+        sources = ActionSources(url=web.url, cache=cache).for_untrusted()
+        for status["anonymous"], ref in ((200, private_commit), (503, "main")):
+            with pytest.raises(ActionNotFound):
+                await download_action_file(sources, tmp_path / "b", f"me/hello@{ref}")
 
 
 async def test_untrusted_jobs_get_local_sources_only_if_they_are_public(hub: Path, tmp_path: Path) -> None:

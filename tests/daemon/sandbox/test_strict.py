@@ -11,12 +11,14 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.app.runner_settings import build_strict_settings
 from coterie.runner.jobs.job_runner import SEARCH_PATH, RunnerSettings
 from coterie.runner.jobs.package_mirrors import PackageMirrors
 from coterie.sandbox.isolation import token_files, toolchains
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
 from coterie.sandbox.isolation.strict import StrictSettings
 from coterie.sandbox.processes import masking
+from coterie.settings.settings import Settings
 from coterie_protocols.policy import DeniedByPolicy, Policy
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
@@ -283,6 +285,14 @@ async def test_shown_directories_keep_their_tokens_and_data_private(
     assert result.status == "success", harness.log.text
     assert harness.log.lines.count("visible") == len(visible), harness.log.text
     assert "s3cr3t" not in harness.log.text
+
+
+@pytest.mark.parametrize("are_public", [False, True])
+def test_every_local_source_of_actions_is_hidden_unless_it_is_public(tmp_path: Path, are_public: bool) -> None:
+    url, mirrors, override = (Path("/usr/local/share", name) for name in ("my hub", "mirrors", "override"))
+    sources = {"action_url": url.as_uri(), "action_mirrors": mirrors, "action_overrides": {"me/it@v1": override}}
+    settings = Settings(data_dir=tmp_path, socket=tmp_path / "s", action_mirrors_public=are_public, **sources)
+    assert set(build_strict_settings(settings).hidden) == (set() if are_public else {url, mirrors, override})
 
 
 def test_the_systems_settings_are_searched_as_the_job_would_see_them(tmp_path: Path) -> None:

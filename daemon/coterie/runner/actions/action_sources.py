@@ -2,12 +2,14 @@
 
 Fetched actions are stored under `cache`, in one bare repository per commit:
 
-    cache/owner/name/<commit>.git    created atomically and never modified
-    cache/owner/name/refs/<ref>      the last known commit of a tag or branch, for offline use
-    cache/owner/name/refs/@public    the URL from which the repository was last read without credentials
+    cache/owner/name/<commit>.git           created atomically and never modified
+    cache/owner/name/<commit>.git/public    the URL from which the commit was fetched without credentials
+    cache/owner/name/refs/<ref>             the last known commit of a tag or branch, for offline use
+    cache/owner/name/refs/@public           the URL from which the repository was last read without credentials
 
-Without the last file, the commits may be private: they were fetched with credentials, or by an older release. Those
-that were shared with only some repositories are under `cache/owner/name@shared`, and are never used offline.
+A commit without `public` may be private: it was fetched with credentials, or by an older release. Untrusted jobs fetch
+it again, into `cache/owner/name@public`. The commits that were shared with only some repositories are under
+`cache/owner/name@shared`, and are never used offline.
 """
 
 import os
@@ -52,6 +54,7 @@ _ACCESS_DENIED: Final = re.compile(
 )
 _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
 _PUBLIC_MARKER: Final = "refs/@public"
+_PUBLIC_COMMIT_MARKER: Final = "public"
 _CREDENTIALS_HINT: Final = (
     "Actions are fetched without this machine's Git credentials. For a private action, share it in its repository's "
     "Actions settings on GitHub and let the token read its Administration, set action_mirrors, or set "
@@ -231,7 +234,7 @@ class ActionSources:
         url = f"{action.scheme}://{action.location}" if action.host else f"{self.url.rstrip('/')}/{action.repository}"
         ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
         plain_url, pinned = _USER_INFO.sub("", url), action.ref if is_commit_id(action.ref) else ""
-        is_public = marker.exists() and marker.read_text() == plain_url
+        is_public = _is_marked(marker, plain_url)
         has_credentials = self.uses_credentials or url != plain_url
         commit = pinned if is_public or has_credentials else ""
         try:
@@ -249,8 +252,11 @@ class ActionSources:
                 write(f"##[warning]cannot reach {plain_url} ({error}); using the last fetched version of '{action}'")
         if has_credentials and not (cache_dir / f"{commit}.git").exists():
             marker.unlink(missing_ok=True)  # the repository may have become private
+        git_dir = cache_dir / f"{commit}.git"
+        if not self.is_trusted and git_dir.exists() and not _is_marked(git_dir / _PUBLIC_COMMIT_MARKER, plain_url):
+            cache_dir = cache_dir.with_name(f"{cache_dir.name}@public")
         try:
-            fetched = await _fetch_once(url, commit, cache_dir, self._build_environment)
+            fetched = await _fetch_once(url, commit, cache_dir, self._build_environment, is_public=not has_credentials)
         except GitFailed as error:
             raise self._build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
         _write_atomically(ref_file, commit)
@@ -361,8 +367,16 @@ async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_d
         raise ActionNotFound(f"Unable to fetch the private action `{action}`: {error}") from None
 
 
+def _is_marked(marker: Path, url: str) -> bool:
+    return marker.exists() and marker.read_text() == url
+
+
 async def _fetch_once(
-    url: str, commit: str, cache_dir: Path, build_environment: Callable[[], Awaitable[Mapping[str, str] | None]]
+    url: str,
+    commit: str,
+    cache_dir: Path,
+    build_environment: Callable[[], Awaitable[Mapping[str, str] | None]],
+    is_public: bool = False,
 ) -> _Commit:
     """Fetch a commit atomically, unless it is cached. If several processes race, the first to finish wins."""
     git_dir = cache_dir / f"{commit}.git"
@@ -372,6 +386,8 @@ async def _fetch_once(
             await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
             fetch = ("fetch", "--quiet", "--depth=1", url, commit)
             await git("--git-dir", str(staging_dir), *fetch, timeout_s=FETCH_S_MAX, base_env=env)
+            if is_public:
+                (staging_dir / _PUBLIC_COMMIT_MARKER).write_text(url)
         _prune_unused(cache_dir)
     os.utime(git_dir)
     return _Commit(git_dir, commit)
