@@ -190,6 +190,8 @@ PLAIN_FILES = {
     ".sdkman/candidates/maven/3.8.0/conf/settings.xml": "<!-- <password>example</password> --><settings/>",
     "project/.venv/pyvenv.cfg": "home = /usr/bin",
     ".local/share/uv/python/.gitignore": "*",
+    ".asdf/plugins/poetry/.env/pyvenv.cfg": "prompt = poetry",
+    ".asdf/plugins/ansible/vars/main.yml": "forks: 4",
     ".local/share/uv/tools/ruff/uv-receipt.toml": 'requirements = [{ name = "ruff" }]',
     ".asdf/plugins/nodejs/.git/config": "url = https://git.example.org/asdf-nodejs",
     ".asdf/.git/logs/HEAD": "1f 2e Me <me@example.org> 1 +0000 clone: from https://git.example.org/asdf",

@@ -47,6 +47,8 @@ _FILES: Final = {
     "conf/settings.xml": _MAVEN_LOGIN,
 }
 """Paths in an installation, each with the content that makes it a token file. For a directory, its files count."""
+_ONLY_AS_FILES: Final = (".env", "vars")
+"""Directories with these names hold code, such as a virtual environment."""
 _SYSTEM_FILES: Final = {
     **_FILES,
     **dict.fromkeys(("etc/conda", "etc/conda/condarc.d", "etc/xdg/pip/pip.conf", "etc/uv/uv.toml"), _URL_OR_LOGIN),
@@ -127,7 +129,8 @@ def _list_token_files(installation: str, patterns: Mapping[str, re.Pattern[str]]
     for name, pattern in patterns.items():
         if name.partition("/")[0] in names:
             path = f"{installation}/{name}"
-            files = [f"{path}/{entry}" for entry in _list_names(path)] if os.path.isdir(path) else [path]
+            is_searched = name not in _ONLY_AS_FILES and os.path.isdir(path)
+            files = [f"{path}/{entry}" for entry in _list_names(path)] if is_searched else [path]
             yield from (file for file in files if os.path.isfile(file) and _contains(file, pattern))
 
 
