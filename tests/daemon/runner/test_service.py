@@ -113,11 +113,12 @@ async def test_serves_cache_api_v1(harness: RunnerHarness) -> None:
 process.env.GITHUB_SERVER_URL = 'https://git.example.org'
 const cache = await load('cache/lib/cache.js')
 fs.mkdirSync('s')
-fs.writeFileSync('s/big', (await import('crypto')).randomBytes(70e6))
-assert(await cache.saveCache(['s'], 'k') > 0)
+fs.writeFileSync('s/big', (await import('crypto')).randomBytes(5e6))
+const content = fs.readFileSync('s/big')
+assert(await cache.saveCache(['s'], 'k', {uploadChunkSize: 2e6}) > 0)
 fs.rmSync('s', {recursive: true})
 assert.equal(await cache.restoreCache(['s'], 'k'), 'k')
-assert.equal(fs.statSync('s/big').size, 70e6)
+assert(fs.readFileSync('s/big').equals(content))
 """,
     )
 
