@@ -6,9 +6,10 @@ import shutil
 import socket
 import subprocess
 import tempfile
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +69,8 @@ class GiteaServer:
     """A running server with the administrator ADMIN, who owns the organization ORGANIZATION."""
 
     url: str
+    run: Callable[..., str]
+    """Runs the `gitea` program with arguments, and returns its output."""
     tokens: dict[str, str] = field(default_factory=dict[str, str])
     """An API token with all scopes for each user."""
 
@@ -96,6 +99,16 @@ class GiteaServer:
         self.request("POST", "/admin/users", user)
         token = {"name": "tests", "scopes": ["all"]}
         self.tokens[name] = self._send("POST", f"/users/{name}/tokens", json=token, auth=(name, PASSWORD))["sha1"]
+
+    def create_bot(self, name: str) -> None:
+        """The API cannot create an account of this type."""
+        self.create_account(name, "--user-type", "bot")
+        self.request("PATCH", f"/admin/users/{name}", {"login_name": name, "must_change_password": False})
+
+    def create_account(self, name: str, *options: str) -> None:
+        account = ["--username", name, "--email", f"{name}@example.org", *options]
+        output = self.run("admin", "user", "create", *account, "--access-token", "--access-token-scopes", "all")
+        self.tokens[name] = re.findall(r"\b[0-9a-f]{40}\b", output)[-1]
 
     def create_repository(self, name: str, directory: Path, *, private: bool = True) -> WorkTree:
         """Create an empty repository in the organization, and a work tree from which ADMIN can push to it."""
@@ -153,7 +166,9 @@ def serve_gitea(
             for path in (directory, directory / "app.ini"):
                 os.chown(path, NOBODY, NOBODY)
         command = [program, "--config", str(directory / "app.ini"), "--work-path", str(directory)]
-        server = GiteaServer(f"http://{address}:{port}", {ADMIN: _create_admin(command, options)})
+        server = GiteaServer(f"http://{address}:{port}", partial(_run, command, options))
+        server.run("migrate")
+        server.create_account(ADMIN, "--password", PASSWORD, "--admin", "--must-change-password=false")
         with (directory / "web.log").open("wb") as log:
             process = subprocess.Popen([*command, "web"], stdout=log, stderr=log, **options)
         try:
@@ -168,16 +183,10 @@ def serve_gitea(
         shutil.rmtree(directory, ignore_errors=True)  # a Git process of the killed server may still be writing
 
 
-def _create_admin(command: list[str], options: dict[str, Any]) -> str:
-    """Create the database and the administrator, and return the administrator's token."""
-    user = ["--username", ADMIN, "--password", PASSWORD, "--email", f"{ADMIN}@example.org", "--admin"]
-    token = ["--must-change-password=false", "--access-token", "--access-token-scopes", "all"]
-    output = ""
-    for arguments in (["migrate"], ["admin", "user", "create", *user, *token]):
-        process = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=START_S_MAX, **options)
-        assert process.returncode == 0, process.stdout + process.stderr
-        output = process.stdout
-    return re.findall(r"\b[0-9a-f]{40}\b", output)[-1]
+def _run(command: list[str], options: dict[str, Any], *arguments: str) -> str:
+    process = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=START_S_MAX, **options)
+    assert process.returncode == 0, process.stdout + process.stderr
+    return process.stdout
 
 
 def _find_free_port() -> int:

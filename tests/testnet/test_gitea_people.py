@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.forge.people.permissions import is_team_member, parse_person
+from coterie.forge.people.permissions import is_gitea_bot, is_team_member, parse_person
 from coterie.system.wall_clock import unix_ms
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until
@@ -25,7 +25,8 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
             gitea.create_user(login)
         units = {"repo.code": "write", "repo.pulls": "write", "repo.issues": "read"}
         team = {"name": "Ops", "permission": "read", "units_map": units, "includes_all_repositories": True}
-        gitea.request("PUT", f"/teams/{gitea.request('POST', '/orgs/acme/teams', team)['id']}/members/bob")
+        team_id = gitea.request("POST", "/orgs/acme/teams", team)["id"]
+        gitea.request("PUT", f"/teams/{team_id}/members/bob")
         gitea.request("PUT", f"{repo}/collaborators/reader", {"permission": "read"})
         until(lambda: gitea.request("GET", repo)["empty"], lambda is_empty: not is_empty, WAIT_S_MAX)
 
@@ -58,6 +59,9 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
                     await harness.poll()
             assert "had not finished" in await comment("/coterie rerun")
             assert await comment("/coterie cancel", "reader") == "-1"
+            gitea.create_bot("robot")
+            gitea.request("PUT", f"{repo}/collaborators/robot", {"permission": "write"})
+            assert await comment("/coterie cancel", "robot") == ""
             assert await comment("/coterie cancel") == "+1"
             assert await comment("/coterie rerun") == "+1"
             assert [op.person for op in harness.list_submits()] == [None, people["bob"]]
@@ -81,3 +85,12 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
                 )
                 assert ("administrator of the repository" in str(view.warnings)) == is_enabled
             assert "administrator of the repository" in await comment("/coterie cancel", ADMIN)
+
+            # A search also omits people: a private teammate, and everyone if the token's account is restricted.
+            api = (await harness.service.subscribe(view.id)).api
+            gitea.request("PUT", f"/teams/{team_id}/members/stranger")
+            gitea.request("PATCH", "/admin/users/stranger", {"login_name": "stranger", "visibility": "private"})
+            robot = parse_person(api.host, gitea.request("GET", "/user", user="robot"))
+            assert [await is_gitea_bot(api, person) for person in (robot, people["stranger"])] == [True, False]
+            gitea.request("PATCH", "/admin/users/bob", {"login_name": "bob", "restricted": True})
+            assert not await is_gitea_bot(api, people[ADMIN])

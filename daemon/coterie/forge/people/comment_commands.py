@@ -17,7 +17,7 @@ from coterie.cluster.runs.reruns import NothingToRerun
 from coterie.forge.api import GitHubApi
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.people.comments import CommandComment, list_commands, react, reply
-from coterie.forge.people.permissions import ADMINISTRATOR_HINT, fetch_permission
+from coterie.forge.people.permissions import ADMINISTRATOR_HINT, fetch_permission, is_gitea_bot
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request
 from coterie.forge.repositories.pull_request_events import is_from_fork, parse_commit_id
 from coterie.forge.repositories.pushes import BRANCH
@@ -118,6 +118,9 @@ class _Execution:
         name, comment, peer = self.repository.full_name, self.comment, self.people.peer
         reason, is_writer = "", False
         try:
+            if await is_gitea_bot(self.api, comment.person):
+                await self._record(())
+                return True
             is_writer = await fetch_permission(self.api, name, comment.person) == "write"
             await self._record(await self._execute(pull) if is_writer else ())
         except OutdatedTransition:

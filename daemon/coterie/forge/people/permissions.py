@@ -76,13 +76,30 @@ async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
 
 async def _is_blocked(api: GitHubApi, person: Person) -> bool:
     """A Gitea account whose sign-in is disabled keeps its permissions. Only the site's administrators are told."""
+    return (await _fetch_profile(api, person)).get("prohibit_login") is True
+
+
+async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
+    """Return whether an account is known to be a bot on Gitea or Forgejo, whose profiles do not have a type.
+
+    Their search omits bots. It also omits private profiles, and most accounts if the token's account is restricted.
+    """
+    if api.host.kind == "github" or (await _fetch_profile(api, person)).get("visibility") not in ("public", "limited"):
+        return False
+    if (await api.get("/users/search", {"uid": person.id})).json_object().get("data"):
+        return False
+    return (await api.get("/user")).json_object().get("restricted") is False
+
+
+async def _fetch_profile(api: GitHubApi, person: Person) -> Mapping[str, Any]:
+    """Return an empty profile if the token cannot read it."""
     try:
         response = await _find(api, f"/users/{person.login}")
     except ApiError as error:
         if not is_denied(error):  # the token may lack the scope `read:user`
             raise
-        return False
-    return response is not None and response.json_object().get("prohibit_login") is True
+        return {}
+    return {} if response is None else response.json_object()
 
 
 class _UnitTeam(NamedTuple):
