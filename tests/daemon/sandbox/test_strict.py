@@ -295,6 +295,20 @@ def test_every_local_source_of_actions_is_hidden_unless_it_is_public(tmp_path: P
     assert set(build_strict_settings(settings).hidden) == (set() if are_public else {url, mirrors, override})
 
 
+def test_a_file_is_searched_again_only_after_it_has_changed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def find() -> tuple[str, ...]:
+        return token_files.find_token_files(IsolationSettings(), Confinement(), f"{tmp_path}/bin")
+
+    log = tmp_path / ".git/logs/HEAD"
+    write_files(tmp_path, {".git/logs/HEAD": "clone: from https://example.org"})
+    assert str(log) not in find()
+    with monkeypatch.context() as patch:
+        patch.setattr(token_files, "open", lambda file, _: pytest.fail(f"{file} was read again"), raising=False)
+        find()
+    log.write_text("pull https://me:s3cr3t@example.org")
+    assert str(log) in find()
+
+
 def test_the_systems_settings_are_searched_as_the_job_would_see_them(tmp_path: Path) -> None:
     """The skeleton's copy of a file can still have a token that the machine's file no longer has."""
     logins = ("/etc/gitconfig", "/etc/apt/sources.list.d/team.list", "/etc/environment", "/etc/conda/.condarc")

@@ -5,10 +5,12 @@ Commands such as `npm config set --global` and `conda config --system` write int
 
 import os
 import re
+import stat
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final
 
-from coterie.sandbox.isolation.conda_logins import list_conda_files_with_logins
+from coterie.sandbox.isolation.conda_logins import CACHED_FILES_MAX, list_conda_files_with_logins
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
 from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchain_dirs, find_toolchains, get_user_homes
 
@@ -131,7 +133,7 @@ def _list_token_files(installation: str, patterns: Mapping[str, re.Pattern[str]]
             path = f"{installation}/{name}"
             is_searched = name not in _ONLY_AS_FILES and os.path.isdir(path)
             files = [f"{path}/{entry}" for entry in _list_names(path)] if is_searched else [path]
-            yield from (file for file in files if os.path.isfile(file) and _contains(file, pattern))
+            yield from (file for file in files if _contains(file, pattern))
 
 
 def _list_git_files_with_logins(git_dir: str) -> Iterator[str]:
@@ -142,16 +144,24 @@ def _list_git_files_with_logins(git_dir: str) -> Iterator[str]:
             subdirectories[:] = (name for name in subdirectories if name not in _GIT_CONTENT_DIRS)
         for name in names:
             pattern, file = _LOGIN_IN_URL if is_log else _GIT_FILES.get(name), f"{directory}/{name}"
-            if pattern and os.path.isfile(file) and _contains(file, pattern):
+            if pattern and _contains(file, pattern):
                 yield file
 
 
 def _contains(file: str, pattern: re.Pattern[str]) -> bool:
     try:
-        with open(file, "rb") as stream:
-            content = stream.read(SETTINGS_BYTES_MAX + 1)
+        status = os.stat(file)
+        version = status.st_ino, status.st_size, status.st_ctime_ns
+        return stat.S_ISREG(status.st_mode) and _search(file, pattern, *version)
     except OSError:
         return False  # a job cannot read it either
+
+
+@lru_cache(maxsize=CACHED_FILES_MAX)
+def _search(file: str, pattern: re.Pattern[str], *_version: int) -> bool:
+    """Search one version of a file. Version managers have hundreds of reflogs, and are searched before every job."""
+    with open(file, "rb") as stream:
+        content = stream.read(SETTINGS_BYTES_MAX + 1)
     text = content.replace(b"\0", b"").decode("latin-1") + "\n"  # UTF-16 pads ASCII with NUL bytes
     if pattern is _MAVEN_LOGIN:  # the file that Maven ships has examples of logins in comments
         text = _XML_COMMENT.sub("", text)
