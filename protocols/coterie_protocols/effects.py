@@ -126,7 +126,8 @@ class StartTask:
     status of every direct or indirect dependency, which `failure()` examines.
 
     `run_attempt` is 1 for the first run and increases with each rerun. `approved` lists the environments that the task
-    may use. If `gate` is set, the task is a placeholder for a job that needs approval, and never runs any steps.
+    may use. A `deferred` task is a placeholder, and never runs any steps. If `gate` is also set, it stands for a job
+    that needs approval.
 
     Files that the task stores count toward the quota of the member `account`; None means the local user. `owners` has
     the submitter and, if different, the member that registered the workflow. `worker` identifies the worker that
@@ -153,6 +154,7 @@ class StartTask:
     ancestors: Mapping[str, Status] = field(default_factory=dict[str, Status])
     run_attempt: int = 1
     approved: tuple[str, ...] = ()
+    deferred: bool = False
     gate: bool = False
     account: PeerId | None = None
     owners: tuple[PeerId, ...] = ()

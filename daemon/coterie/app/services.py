@@ -190,7 +190,7 @@ def build_services(
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
     network.streams.register(SHELL_SERVICE, shells.handle_stream)
-    sharing = SharedValueService(peer, shared_store, daemon.values, unix_ms)
+    sharing = SharedValueService(peer, shared_store, daemon.values, unix_ms, repositories.watcher.get_bound_names)
     migrations = MigrationService(repositories.commands, sharing, repositories.auditor)
     forge_status = ForgeStatus(repositories, reporting, queues)
     overview, web = OverviewService(daemon), settings.run_links

@@ -11,7 +11,7 @@ from typing import Final, Literal, cast, get_args
 import trio
 
 from coterie.cluster.debugging.pause_views import list_pauses
-from coterie.cluster.diagnosis.authority import describe_unsafe_members
+from coterie.cluster.diagnosis.authority import describe_unsafe_members, read_trigger, read_undeclared_trigger
 from coterie.cluster.interface import Values
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
@@ -226,7 +226,10 @@ class DaemonService:
         """Return up to `limit` runs, newest first."""
         runs = self._replica.runs.workflow_runs
         runs = sorted(runs, key=_get_submitted_ms, reverse=True)[:limit]
-        return tuple(build_run_view(self._replica, run, self.peer.steps, trio.current_time()) for run in runs)
+        replica, steps, now = self._replica, self.peer.steps, trio.current_time()
+        return tuple(
+            build_run_view(replica, run, steps, now, read_undeclared_trigger(self.blobs, replica, run)) for run in runs
+        )
 
     def run(self, prefix: str) -> RunView:
         """Return a run. May raise NotFound."""
@@ -272,7 +275,9 @@ class DaemonService:
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _build_view(self, run: Run) -> RunView:
-        return build_run_view(self._replica, run, self.peer.steps, trio.current_time(), self.blobs)
+        op = run.submission.op if run.submission else None
+        trigger = read_trigger(self.blobs, op.plan, op.event) if op else None
+        return build_run_view(self._replica, run, self.peer.steps, trio.current_time(), trigger)
 
     def _find_run(self, prefix: str) -> Run:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:

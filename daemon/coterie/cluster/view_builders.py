@@ -12,10 +12,10 @@ from coterie.cluster.diagnosis.approvers import (
     select_remaining_approvers,
 )
 from coterie.cluster.diagnosis.authority import (
+    PlannedTrigger,
     explain_authority,
     list_authority_warnings,
     name_initiators,
-    read_trigger,
 )
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
@@ -27,7 +27,6 @@ from coterie.cluster.runs.reuse import describe_reuse
 from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, ClockView, JobStatus, JobView, PersonView, RunView
 from coterie.formats.short_names import match_named_jobs
 from coterie.peer.fork_requests import find_rerun_refusal
-from coterie.ports.blobs import Blobs
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.event import Header
@@ -51,16 +50,15 @@ _HIDDEN_ROLES: Final = ("open", "lock")
 
 
 def build_run_view(
-    replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0, blobs: Blobs | None = None
+    replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0, trigger: PlannedTrigger | None = None
 ) -> RunView:
     """Build the view of a submitted run.
 
     `steps` maps the claim of each locally running task to its current step. `now` is in monotonic seconds.
-    With `blobs`, the authority includes what only the plan says. Lists omit that, so that they read no plans.
+    With the `trigger`, the authority includes what only the plan says.
     """
     submission = run.submission
     assert submission is not None, "only submitted runs are shown"
-    trigger = None if blobs is None else read_trigger(blobs, submission.op.plan, submission.op.event)
     views = [replica.runs.get_task(run, task) for task in run.specs]
     if submission.op.placement == "run":
         jobs = _expand_single_task_run(_build_job_view(views[0], views[0].spec.id, replica, run, steps, now), views[0])

@@ -30,6 +30,8 @@ from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import RUN_CANCELLED
 from coterie_protocols.stimuli import TaskEnded, TaskResult
+from coterie_protocols.workflow.document import decode_trigger_data_untrusted
+from coterie_protocols.workflow.job_authority import derive_authority
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
 
 RETURN_S_MAX: Final = 30.0
@@ -183,7 +185,7 @@ class RunningTasks:
         return BlobArtifactStore(
             self.blobs,
             task.run,
-            lambda name: self._find_artifacts(task.run, name),
+            lambda name: self._find_artifacts(task, name),
             caches=lambda: self.replica.coterie.caches,
             fetch=lambda blob, depends: blob_fetcher.require(
                 (blob,), (), RETURN_S_MAX if depends else 0.0, task.account
@@ -191,18 +193,25 @@ class RunningTasks:
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
         )
 
-    def _find_artifacts(self, reader: RunId, name: str) -> tuple[Artifact, ...]:
-        """Return the artifacts of a run that `reader` may read, given its ID or the numeric ID that its steps see.
+    def _find_artifacts(self, task: StartTask, name: str) -> tuple[Artifact, ...]:
+        """Return the artifacts of a run that a task may read, given its ID or the numeric ID that its steps see.
 
         Raise UserError for another run that is tainted, since the reader may be privileged or may save a cache.
         """
-        run = self.replica.runs.find_for_job(reader, name, crosses_repositories=self.artifacts_across_repositories)
+        reader = task.run
+        crosses = self.artifacts_across_repositories and name != reader and self._is_trusted(task)
+        run = self.replica.runs.find_for_job(reader, name, crosses_repositories=crosses)
         if run is not None and run.id != reader and self.replica.runs.is_tainted(run):
             raise UserError(
                 f"run {name} reused the artifacts or outputs of another ref, so other runs cannot read its artifacts",
                 "rerun all of its jobs, and set COTERIE_REUSE: false in the env of its workflow",
             )
         return () if run is None else self.replica.runs.get_artifacts(run)
+
+    def _is_trusted(self, task: StartTask) -> bool:
+        """Ask the plan of a running job, because the op of an older poller does not declare Dependabot's code."""
+        git, payload = decode_trigger_data_untrusted(self.blobs.read_bytes(task.plan))
+        return derive_authority(task.event, payload, git).is_trusted
 
     async def _execute(
         self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, store: BlobArtifactStore

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import assert_never
+from typing import Final, assert_never
 
 from coterie.ports.blobs import Blobs
 from coterie.ports.debugger import Debugger
@@ -44,6 +44,9 @@ from coterie_protocols.workflow.model import Expr, Submission
 from coterie_protocols.workflow.repository_scope import scope_tasks
 from coterie_protocols.workflow.secret_usage import ScopedValues
 from coterie_protocols.workflow.task_specs import format_environment
+
+_FALSE_PLACEHOLDER: Final = TaskResult("failure", reason="the task is a placeholder, but the plan has steps for it")
+"""A submitter can mark any task as one. Placeholders are exempt from parts of the policy, and gates from all of it."""
 
 SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], Awaitable[tuple[Submission, ScopedValues]]]
 
@@ -109,6 +112,8 @@ class LocalRunner:
             match task.placement:
                 case "job":
                     result = await self._run_job(task, request, observer)
+                case "run" if task.deferred:
+                    result = _FALSE_PLACEHOLDER
                 case "run":
                     result = await self._run_workflow(request, observer)
                 case _:
@@ -181,6 +186,8 @@ class LocalRunner:
                     observer.write_line(f"{job}: {need.result}")
             observer.write_line(f"{result.status}: {result.reason}" if result.reason else result.status)
             return _build_job_result(task, result, observer)
+        if task.deferred:
+            return _FALSE_PLACEHOLDER
         earlier = self._services.find_earlier_results(task)
         reuse = JobReuse(earlier, self._jobs, self._key) if earlier and self._key else None
         request = replace(request, workflow=job_task.workflow, is_selected=job_task.is_own, reuse=reuse)

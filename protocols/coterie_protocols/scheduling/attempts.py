@@ -35,6 +35,7 @@ def describe_attempt(state: State, run: Run, claim: ClaimRecord) -> StartTask:
         ancestors=run.get_ancestor_results(spec, authority),
         run_attempt=get_run_attempt(run),
         approved=() if approval is None or is_fork_request(run) else approval[0].environments,
+        deferred=spec.deferred,
         gate=get_gate(spec) is not None,
         owners=tuple(dict.fromkeys((*state.get_owners(run), *list_requesters(op)))),
         fencing_token=None if grant is None else grant.position,

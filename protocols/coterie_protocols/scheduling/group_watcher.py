@@ -62,7 +62,7 @@ class GroupWatcher:
         newer, victim = preemption.by.run, self.state.run(preemption.cancel.run)
         if victim is None or victim is newer:
             return True
-        if newer.invalidation or self.confirmations.holds(newer) or is_later_state(victim, newer):
+        if newer.invalidation or self.confirmations.holds(newer) or is_later_state(victim, newer, self.state.authority):
             return False
         are_unconfirmed = all(map(self.confirmations.is_unconfirmed, (newer, victim)))
         return not are_unconfirmed or self.state.get_owners(newer)[0] == self.state.get_owners(victim)[0]

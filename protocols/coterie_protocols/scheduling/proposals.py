@@ -115,7 +115,7 @@ class Proposals:
         enclosing = run.get_enclosing_groups(view.spec)
         named = [*enclosing, *([view.spec.group.name] if view.spec.group else [])]
         groups = tuple(dict.fromkeys(named)) if run.sequence == COTERIE_SEQUENCE else ()
-        ref_groups = list_ref_groups(run, view.spec, groups) if run.sequence == COTERIE_SEQUENCE else ()
+        ref_groups = list_ref_groups(run, view.spec, groups, authority) if run.sequence == COTERIE_SEQUENCE else ()
         for group in (*groups, *ref_groups):
             grants = [grant for _, grant in scheduler.state.find_current_grants(group)]
             # The group of a workflow excludes other runs, but not the workflow's own jobs.
@@ -147,9 +147,9 @@ class Proposals:
     def _supersedes(self, grant: Grant, run: Run, is_ref_group: bool) -> bool:
         """Compare two runs by the states of their ref, and otherwise by their times of submission."""
         assert run.submission is not None, "only submitted runs have tasks"
-        other = self.scheduler.state.run(grant.run)
-        if other is not None and (is_ref_group or is_later_state(run, other)):
-            is_newer = is_later_state(other, run)
+        other, authority = self.scheduler.state.run(grant.run), self.scheduler.state.authority
+        if other is not None and (is_ref_group or is_later_state(run, other, authority)):
+            is_newer = is_later_state(other, run, authority)
         else:
             is_newer = (grant.order, grant.run) > (run.submission.op.order, run.id)
         return is_newer and self.scheduler.state.was_used(grant)

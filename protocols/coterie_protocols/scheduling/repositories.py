@@ -102,6 +102,11 @@ def derive_repository_id(*identity: str) -> str:
     return hashlib.sha256("\0".join(identity).encode(errors="surrogateescape")).hexdigest()[:_ID_CHARS]
 
 
+def derive_watched_id(member: str, directory: str) -> str:
+    """Return the ID of a directory that a member watches."""
+    return derive_repository_id("watched", member, directory)
+
+
 def build_topic(repository_id: str, subject: str = "record") -> str:
     """Return the topic of a repository's record, or of other state that only authorized pollers can write."""
     return f"{TOPIC_PREFIX}{repository_id}/{subject}"

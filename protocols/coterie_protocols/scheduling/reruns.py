@@ -7,6 +7,7 @@ otherwise the peer that claims the task writes them.
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from itertools import pairwise
 
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.membership.authority import Authority
@@ -135,32 +136,43 @@ def is_faithful_rerun(run: Run, state: State) -> bool:
     an authorized poller or repeat the previous run unchanged. It cannot do that for a job with an environment, because
     only a poller's run gets that environment's shared secrets.
     """
-    while run.origin is not None and run.origin.rerun is not None:
-        previous = state.run(run.origin.rerun.run)
-        if previous is None:
-            break
+    attempts = [run]
+    while run.origin is not None and run.origin.rerun is not None and (previous := state.run(run.origin.rerun.run)):
         if run.submission is None or previous.submission is None or is_fork_request(previous):
             return False
-        if not is_authorized_poller(run.submission.header, state.authority):
-            repeated = (
-                previous.specs[task] for task in select_tasks_to_rerun(previous, run.origin.rerun, state.authority)
-            )
-            uses_environment = any(spec.environment or spec.protected for spec in repeated)
-            if uses_environment or _describe_work(run.submission.op) != _describe_work(previous.submission.op):
+        attempts.append(run := previous)
+    headers = (attempt.submission.header for attempt in attempts[:-1] if attempt.submission)
+    if all(is_authorized_poller(header, state.authority) for header in headers):
+        return True  # this spares loading the tasks of finished runs
+    names, deployments = set[tuple[str, str]](), set[str]()
+    for previous, attempt in pairwise(reversed(attempts)):
+        assert previous.submission is not None, "the chain has only submitted runs"
+        assert attempt.submission is not None, "the chain has only submitted runs"
+        # A rerun can drop these, so they accumulate. Release 0.3.0 always drops the names.
+        names.update((task.id, task.name) for task in previous.submission.op.tasks)
+        deployments.update(spec.id for spec in previous.specs.values() if spec.environment or spec.protected)
+        op = attempt.submission.op
+        if op.rerun is not None and not is_authorized_poller(attempt.submission.header, state.authority):
+            is_renamed = not names.issuperset((task.id, task.name) for task in op.tasks if task.name)
+            if is_renamed or _describe_work(op) != _describe_work(previous.submission.op):
                 return False
-        run = previous
+            if not deployments.isdisjoint(select_tasks_to_rerun(previous, op.rerun, state.authority)):
+                return False
     return True
 
 
 def _describe_work(op: Submit) -> tuple[object, ...]:
-    """Return what determines the results of a run. A rerun may change how its tasks are scheduled and protected."""
+    """Return what determines the results of a run. A rerun may change how its tasks are queued and protected."""
     tasks = [
-        (task.id, task.job, task.needs, task.role, task.conditional, task.continue_on_error, task.omitted)
+        (
+            (task.id, task.job, task.needs, task.requested_labels, task.role),
+            (task.deferred, task.conditional, task.continue_on_error, task.omitted),
+        )
         for task in op.tasks
     ]
     provenance = op.facts.provenance if op.facts else None  # it selects the shared secrets and the token
     repository = None if provenance is None else (provenance.repository_id, provenance.is_fork)
-    return op.plan, op.source, op.placement, tasks, repository
+    return op.plan, op.source, op.event, op.placement, tasks, repository
 
 
 def to_task_result(op: Done) -> TaskResult:

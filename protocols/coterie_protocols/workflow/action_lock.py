@@ -10,6 +10,7 @@ from posixpath import normpath
 from typing import Final
 
 from coterie_protocols.errors import UserError
+from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.node_values import get_fields, get_items
 from coterie_protocols.workflow.yaml_nodes import Mapping as MappingNode
@@ -70,6 +71,8 @@ def read_action_lock_untrusted(data: bytes, workflow: str) -> ActionLock | None:
             match = _COMMIT.fullmatch(_read_text(dependency.get("commit")).lower())
             if match is None:
                 raise UserError(f"{LOCK_FILE} has no valid commit for {key!r}", REGENERATE_HINT)
+            if is_commit_id(ref := key.rpartition("@")[2].lower()) and ref != match[1]:
+                raise UserError(f"{LOCK_FILE} has another commit for {key!r}, which names one itself", REGENERATE_HINT)
             commits[key] = match[1]
             pending += _list_keys(dependency.get("uses"))
     return ActionLock(commits)

@@ -117,6 +117,7 @@ class JobAuthority:
             source, secrets = "a commit that a poller fetched", "the secrets that the environment rules allow"
         else:
             source, secrets = "files that a member submitted", "no shared secrets of protected environments"
+            secrets += "" if self.is_debug else " without an approval"
         if self.is_shadow:
             source, secrets = f"a shadow run of {source}", "no secrets or environments"
         token = {

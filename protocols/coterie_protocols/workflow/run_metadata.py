@@ -16,6 +16,7 @@ _UNCOMMITTED_KEY: Final = "uncommitted"
 _UNCONFIRMED_KEY: Final = "unconfirmed_fetch"
 _REPEATED_KEY: Final = "repeated_fetch"
 _SUBMITTERS_KEY: Final = "cache_submitters"
+_RESTRICTED_KEY: Final = "restricted_environments"
 _PAUSE_KEY: Final = "pause_s"
 _PAUSE_CHARS_MAX: Final = 256
 
@@ -186,6 +187,14 @@ class RunMetadata(_StringMap):
 
     def with_cache_submitters(self, members: Iterable[str]) -> Self:
         return self._replace(_SUBMITTERS_KEY, " ".join(sorted(members)) or None)
+
+    @property
+    def restricted_environments(self) -> tuple[str, ...]:
+        """The environments that the submitter's rules restricted to some refs. Those rules may be local to it."""
+        return tuple(filter(None, self._entries.get(_RESTRICTED_KEY, "").split("\n")))
+
+    def with_restricted_environments(self, names: Iterable[str]) -> Self:
+        return self._replace(_RESTRICTED_KEY, "\n".join(sorted(names)) or None)
 
     def with_requester(self, member: str) -> Self:
         return self._replace("requester", member or None)

@@ -8,6 +8,7 @@ from trio.testing import MockClock
 
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie_protocols.clock.ops import Artifact, Cache, RunId
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
@@ -141,3 +142,24 @@ async def test_concurrent_overwrites_are_both_kept(tmp_path: Path, autojump_cloc
         assert "with the same name, 'report'" in warning
         contents = {await read_artifact(harness, run, name) for name in ("report", "report.2")}
         assert contents == {b"test (a)", b"test (b)"}
+
+
+@pytest.mark.parametrize(("actor", "count"), [("ada", 1), ("dependabot[bot]", 0)])
+async def test_only_trusted_jobs_read_across_repositories_even_if_an_older_poller_started_them(
+    tmp_path: Path, actor: str, count: int, autojump_clock: MockClock
+) -> None:
+    harness = ServiceHarness(tmp_path)
+    runner, peer = harness.peer_harness.runner, harness.service.peer
+    peer._tasks.artifacts_across_repositories = True
+    async with harness.peer_harness.start():
+        run = (await harness.service.submit(REQUEST)).run
+        await runner.wait_until_started(1)
+        runner.stores["build"].add_artifact(Artifact("built", harness.blobs.put(b"zipped"), 6))
+        runner.finish("build", TaskResult("failure"))
+        await harness.wait_for_status(run, "failure")
+        git = RunMetadata(sha="a" * 40, origin="git.example.org/acme/app", ref="refs/heads/update", actor=actor)
+        provenance = Provenance("app-id", "gitea", is_fetched=True)
+        op = await harness.submitter.build_op(replace(REQUEST, git=git), None, provenance=provenance)
+        await peer.submit(replace(op, facts=replace(op.facts, untrusted="")))
+        await runner.wait_until_started(2)
+        assert len(runner.stores["build"].list_run_artifacts(run)) == count

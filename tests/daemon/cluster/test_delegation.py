@@ -8,6 +8,7 @@ from trio.testing import MockClock
 
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import SecretsMissing
+from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, find_op_error
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Submit, TriggerKey
@@ -15,10 +16,11 @@ from coterie_protocols.encoding import encode
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, list_requesters
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_debug_runs import PLAIN, get_op
 from daemon.cluster.test_rerun_authority import copy_blobs, poll_in_new_team, rerun
-from daemon.cluster.test_shared_values import ADMIN, FETCHED, SUBMITTER, WORKER, Member
+from daemon.cluster.test_shared_values import ADMIN, FETCHED, PUSH, SUBMITTER, WORKER, Member
 from protocols.builders import key
 
 
@@ -161,5 +163,32 @@ async def test_the_plan_reveals_dependabots_code_that_an_older_poller_did_not_de
     async with team.start(ADMIN) as admin:
         op = await admin.harness.submitter.build_op(request, None, provenance=FETCHED)
         view = admin.harness.service.run(await write_ended(admin, replace(op, facts=replace(op.facts, untrusted=""))))
+        assert {item.run: item.authority for item in admin.harness.service.list_runs(2)}[view.run] == view.authority
     assert view.authority.startswith("untrusted code from Dependabot")
     assert "outside the strict sandbox" in "".join(view.warnings)
+
+
+async def test_a_workflow_run_names_the_member_that_reran(tmp_path: Path, autojump_clock: MockClock) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(ADMIN) as admin:
+        first = await admin.submit(replace(PLAIN, git=PLAIN.git | RunMetadata(actor="eve")), FETCHED)
+        await admin.harness.service.cancel(first, "")
+        runs = admin.harness.peer_harness.replica.runs
+        for run, name in ((first, "eve"), (await rerun(admin, first), key(ADMIN).peer_id)):
+            event = build_workflow_run_event("completed", runs.get(run), admin.read_plan(run), runs)["workflow_run"]
+            assert (event["actor"]["login"], event["triggering_actor"]["login"]) == ("eve", name)
+
+
+async def test_a_debug_rerun_is_denied_an_environment_with_rules_for_a_directory(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(ADMIN) as admin:
+        service = admin.harness.service
+        service.values.environments.set("prod", str(tmp_path), EnvironmentRules(("main",)))
+        service.values.secrets.set("KEY", "prod", "local")
+        first = await admin.submit(replace(PUSH, repositories=(str(tmp_path),)))
+        await service.cancel(first, "")
+        assert admin.start_job(first) == ("", {"KEY": "local"})
+        debugged = await service.rerun(first, RerunRequest(pause_s=60))
+        assert "a debug run cannot use the environment prod" in admin.start_job(debugged.run)[0]

@@ -11,7 +11,9 @@ from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.source.extraction import read_source_file
 from coterie.source.tree import pack_for_run
 from coterie_protocols.errors import UserError
+from coterie_protocols.policy import DeniedByPolicy, Policy
 from coterie_protocols.workflow.action_lock import LOCK_FILE, read_action_lock_untrusted
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from daemon.runner.test_action_sources import HELLO, git
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
@@ -105,6 +107,9 @@ async def test_a_called_workflow_follows_the_lockfile_of_its_own_repository(
         "version: v0.0.3\nworkflow: {test.yml: [a/b@v1]}",
         "version: v0.0.3\nworkflows: {test.yml: [a/b@v1]}",
         "version: v0.0.3\nworkflows: {test.yml: [a/b@v1]}\ndependencies: {a/b@v1: {commit: main}}",
+        "version: v0.0.3\nworkflows: {test.yml: [a/b@PIN]}\ndependencies: {a/b@PIN: {commit: sha1-OTHER}}".replace(
+            "PIN", "1" * 40
+        ).replace("OTHER", "2" * 40),
     ],
 )
 def test_a_damaged_lockfile_is_an_error(text: str) -> None:
@@ -119,3 +124,39 @@ def test_a_committed_lockfile_is_readable_in_the_archive_of_a_local_run(tmp_path
         git(tmp_path / "tree", *arguments)
     pack_for_run(tmp_path / "tree", tmp_path / "tree.tar", (), for_others=False)
     assert read_source_file(tmp_path / "tree.tar", LOCK_FILE, len(LOCK)) == LOCK.encode()
+
+
+@pytest.mark.parametrize(
+    ("allowed", "locked", "expected"),
+    [("me/inner@v1", "HEAD^", ""), ("me/inner@v1", "HEAD", "ran-moved"), ("me/*", "HEAD^", "ran-locked")],
+)
+async def test_a_lockfile_cannot_replace_the_version_that_a_policy_allows(
+    tmp_path: Path, mirrors: tuple[Path, str], allowed: str, locked: str, expected: str
+) -> None:
+    settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
+    settings = replace(settings, actions=ActionSources(mirrors=mirrors[0]), policy=Policy(actions=(allowed,)))
+    harness, commit = RunnerHarness(tmp_path, settings), git(mirrors[0] / "me/inner", "rev-parse", locked)
+    lock = "version: v0.0.3\nworkflows: {test.yml: [me/inner@v1]}\n"
+    lock += f"dependencies: {{me/inner@v1: {{commit: sha1-{commit}}}}}"
+    task = harness.make_task(
+        make_single_job_workflow("- uses: me/inner@v1"), source=harness.store_tree({LOCK_FILE: lock})
+    )
+    if expected:
+        assert ((await harness.run(task)).status, expected in harness.log.text) == ("success", True)
+    else:
+        with pytest.raises(DeniedByPolicy, match=f"me/inner@{commit} is not allowed"):
+            await harness.run(task)
+
+
+async def test_a_workflow_whose_path_reads_like_an_action_is_locked_too(
+    tmp_path: Path, mirrors: tuple[Path, str]
+) -> None:
+    settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
+    harness = RunnerHarness(tmp_path, replace(settings, actions=ActionSources(mirrors=mirrors[0])))
+    path = ".github/workflows/deploy@prod.yml"
+    source = harness.store_tree({LOCK_FILE: mirrors[1].replace("test.yml", path)})
+    task = harness.make_task(make_single_job_workflow("- uses: me/outer@v1"), source=source)
+    submission = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
+    plan = harness.blobs.put(encode_submission(replace(submission, plan=replace(submission.plan, file=path))))
+    await harness.run(replace(task, plan=plan))
+    assert "ran-locked" in harness.log.text

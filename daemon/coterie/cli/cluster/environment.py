@@ -74,7 +74,7 @@ Example:   coterie environment set production --branch main --tag 'v*' --protect
 @click.option(
     "--protected/--no-protected",
     default=None,
-    help="Start its jobs at most once, and give its shared secrets only to pushed commits. "
+    help="Start its jobs at most once, and give its shared secrets only to pushed commits or approved jobs. "
     "The default for added repositories.",
 )
 @text_argument("name")

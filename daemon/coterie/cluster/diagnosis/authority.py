@@ -24,6 +24,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 PLANS_CACHED_MAX: Final = 64
+UNDECLARED_CACHED_MAX: Final = 10_000
 ACTOR_CHARS_SHOWN: Final = 100
 
 
@@ -36,6 +37,7 @@ class PlannedTrigger(NamedTuple):
 
 _triggers = BoundedCache[tuple[Cid, str], PlannedTrigger](PLANS_CACHED_MAX)
 """A client that watches a run requests it after every change, and a plan can have megabytes."""
+_undeclared = BoundedCache[Cid, PlannedTrigger | None](UNDECLARED_CACHED_MAX)
 
 
 def read_trigger(blobs: Blobs, plan: Cid, event: str) -> PlannedTrigger | None:
@@ -50,6 +52,22 @@ def read_trigger(blobs: Blobs, plan: Cid, event: str) -> PlannedTrigger | None:
     return trigger
 
 
+def read_undeclared_trigger(blobs: Blobs, replica: Replica, run: Run) -> PlannedTrigger | None:
+    """Return the trigger of a run with untrusted code that its op does not declare. Lists read no other plans.
+
+    Pollers before 0.4.0 declare neither the origin nor the tree.
+    """
+    provenance = replica.coterie.repositories.get_provenance(run)
+    if run.submission is None or provenance is None or not provenance.is_fetched or provenance.tree:
+        return None
+    op = run.submission.op
+    if get_declared_origin(op.facts):
+        return None
+    if op.plan not in _undeclared and (trigger := read_trigger(blobs, op.plan, op.event)):
+        _undeclared.put(op.plan, trigger if trigger.origin else None)
+    return _undeclared.get(op.plan)
+
+
 def explain_authority(replica: Replica, run: Run, trigger: PlannedTrigger | None) -> str:
     """Return what the jobs of a run may do, and who asked for them. The cache scopes require the plan's `trigger`."""
     assert run.submission is not None, "only submitted runs are shown"
@@ -61,7 +79,7 @@ def explain_authority(replica: Replica, run: Run, trigger: PlannedTrigger | None
     authority, caches = get_declared_authority(op, repositories.get_provenance(run)), ""
     if trigger is not None:
         git = confirm_metadata(trigger.git, run, replica)
-        authority = derive_authority(op.event, {}, git, declared_origin=trigger.origin or authority.origin)
+        authority = derive_authority(op.event, {}, git, declared_origin=trigger.origin)
         caches = f"; {authority.describe_caches(authority.cache_access)}"
         caches += ", unless `cache-mode` says so" if authority.cache_access != authority.cache_access_max else ""
     older = () if authority.is_trusted else replica.members.find_older_than(UNTRUSTED_CODE_VERSION)

@@ -36,7 +36,8 @@ def restrict_to_requester(
         ),
         with_local_secrets=not is_foreign,
     )
-    restricted = {*submission.environments, *list_protected_environments(original, submission)}
+    protected = list_protected_environments(original, submission)
+    restricted = {*submission.environments, *git.restricted_environments, *protected}
     denied = {**{name: format_debug_denial(name) for name in sorted(restricted)}, **values.denied}
     authority = derive_authority(submission.event, submission.payload, git, values.rules, withheld=denied)
     submission = replace(submission, secrets=values.secrets, shared_secrets=values.shared_secrets)

@@ -90,6 +90,8 @@ class RerunPlanner:
                 return await self.build_op(repeated, request)
             request = replace(request, failed=False, job=None)
         template, is_foreign = self._find_template(run), has_foreign_files(run, self.replica)
+        if template is not run and self._restores_fetch(template, request):
+            return await self.build_op(template, request)  # a rerun keeps the expansions of the run that it names
         assert template.submission is not None, "lookups return only submitted runs"
         op = template.submission.op
         if request.pause_s:
@@ -161,12 +163,14 @@ class RerunPlanner:
         A poller's rerun confirms that claim, so it must not adopt another member's plan, secrets or results. Any other
         member's rerun is never confirmed, and leaves the plan as it is unless it has new secrets.
         """
-        repositories, original = self.replica.coterie.repositories, self.replica.runs.get_original(run)
-        if not repositories.is_poller(self.key.peer_id):
-            return not request.secrets
-        is_fetched = repositories.is_fetched
-        is_complete = not (request.failed or request.job)
-        return is_fetched(run) or (is_fetched(original) and has_same_files(run, original) and is_complete)
+        repositories = self.replica.coterie.repositories
+        return repositories.is_fetched(run) if repositories.is_poller(self.key.peer_id) else not request.secrets
+
+    def _restores_fetch(self, original: Run, request: RerunRequest) -> bool:
+        """Return whether the rerun of another member's copy of `original` can have the original's authority."""
+        repositories, is_complete = self.replica.coterie.repositories, not (request.failed or request.job)
+        is_fetched = repositories.is_poller(self.key.peer_id) and repositories.is_fetched(original)
+        return is_fetched and is_complete and not request.pause_s
 
     def _is_own_submission(self, run: Run) -> bool:
         """Return whether this machine's user submitted the run by hand, and so has obtained its secrets already."""

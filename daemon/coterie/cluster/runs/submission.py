@@ -305,6 +305,8 @@ def plan_submission(
     )
     if not request.git.run_number:
         request = replace(request, git=RunMetadata(run_number=str(get_next_run_number(request, replica))) | request.git)
+    restricted = (name for name, rules in run_values.rules.items() if rules.restricts_refs)
+    request = replace(request, git=request.git.with_restricted_environments(restricted))
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)

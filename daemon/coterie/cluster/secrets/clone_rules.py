@@ -1,4 +1,4 @@
-"""Relates the local rules for a directory to the repository that it is a clone of, whose pushes ignore those rules."""
+"""Relates local rules to the recorded repositories that they seem to protect, but that their name does not find."""
 
 import os
 import shlex
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from coterie.source.git.repository_names import find_repository_names, list_remote_names
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.repositories import Repository, derive_watched_id
 
 
 def find_exposed_origin(
@@ -28,6 +28,18 @@ def find_exposed_origin(
     return next((item for item in exposed if is_exposed(item, False)), None)
 
 
+def is_known_as(repository: Repository, name: str, member: str) -> bool:
+    """Return whether a member's rules for `name` apply to a repository, which may have been removed.
+
+    The record of a watched directory has neither its path nor its origin, but usually has the origin's name.
+    """
+    if repository.is_shared:
+        return repository.bound_name == name
+    if name.startswith("/"):
+        return repository.id == derive_watched_id(member, name)
+    return repository.member in ("", member) and _strip_host(name) == repository.full_name.lower()
+
+
 def _strip_host(name: str) -> str:
     """Return a hosted repository's owner and name, because its SSH address can have another host, port or prefix."""
     return name if name.startswith("/") else "/".join(name.split("/")[1:][-2:])
@@ -41,13 +53,17 @@ def _is_own(directory: str) -> bool:
         return False
 
 
-def build_clone_error(directory: str, name: str, origin: Repository, *, is_stored: bool) -> UserError:
+def build_clone_error(directory: str, name: str, origin: Repository, *, is_stored: bool, is_removed: bool) -> UserError:
     """Return the refusal of new rules for a directory or, if they are stored already, of a shared secret."""
-    share = shlex.join(("coterie", "environment", "set", name, "--repository", origin.bound_name, "--shared"))
+    target = origin.bound_name if origin.is_shared else origin.id  # watched clones share their name
+    share = shlex.join(("coterie", "environment", "set", name, "--repository", target, "--shared"))
     remove = shlex.join(("coterie", "environment", "remove", name, "--repository", directory))
+    scope = f"the directory {directory}" if directory.startswith("/") else directory
+    runs = f"pushes to {origin.name}" if origin.is_shared else f"the runs of {origin.name} that other members submit"
+    fix = f"first run `{share}` with the same rules"
+    if is_removed:
+        runs, fix = f"{runs} once it is added again", "first add it again, or remove its secrets (coterie secret list)"
     return UserError(
-        f"the rules of the environment {name} for the directory {directory} would not protect its shared secrets in "
-        f"pushes to {origin.name}",
-        f"on an admin's machine, first run `{share}` with the same rules"
-        + (f", or remove them here: {remove}" if is_stored else ""),
+        f"the rules of the environment {name} for {scope} would not protect its shared secrets in {runs}",
+        f"on an admin's machine, {fix}" + (f", or remove the rules here: {remove}" if is_stored else ""),
     )

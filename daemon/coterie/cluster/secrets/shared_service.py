@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
-from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin
+from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin, is_known_as
 from coterie.cluster.secrets.environment_store import validate_rules
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
@@ -52,6 +52,8 @@ class SharedValueService:
     store: SharedStore
     local: ValueStores
     wall_ms: Callable[[], int]
+    get_watched_names: Callable[[str], Container[str]] = lambda _: ()
+    """Returns the names whose local rules apply to a directory that this machine watches, given its ID."""
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     def is_shared_by_default(self, repository: str) -> bool:
@@ -260,7 +262,7 @@ class SharedValueService:
                 )
         directory = normalize_repository_name(repository) if repository else ""
         if local is not None and (origin := self._find_unguarded_origin(directory, name, local, shared, rules)):
-            raise build_clone_error(directory, name, origin, is_stored=False)
+            raise self._build_origin_error(directory, name, origin, is_stored=False)
 
     def _find_unguarded_origin(
         self,
@@ -270,18 +272,35 @@ class SharedValueService:
         shared: Sequence[SharedRecord],
         rules: Sequence[SharedRecord],
     ) -> Repository | None:
-        """Return a repository whose pushes would get a shared secret that the rules for its clone seem to protect."""
-        if not directory.startswith("/") or not (local.branches or local.tags or local.approvers):
-            return None
-        repositories = self.peer.replica.coterie.repositories
-        if repositories.find((directory,), self.peer.replica.me):  # it has pushes of its own, which the rules restrict
-            return None
+        """Return a repository whose runs would get a shared secret that the rules for another name seem to protect."""
+        repositories, me = self.peer.replica.coterie.repositories, self.peer.replica.me
 
         def is_exposed(repository: Repository, is_origin: bool) -> bool:
             required = self._select_required(local) if is_origin else None
             return any(_is_unguarded(secret, name, repository.id, rules, required) for secret in shared)
 
-        return find_exposed_origin(directory, repositories, is_exposed)
+        removed = list(self._iter_removed(shared))
+        for item in (*(item for item in repositories if not item.is_shared), *removed):
+            is_named = is_known_as(item, directory, me) or directory in self.get_watched_names(item.id)
+            if is_named and is_exposed(item, True):
+                return item
+        if not directory.startswith("/") or not (local.branches or local.tags or local.approvers):
+            return None
+        if repositories.find((directory,), me):  # it has pushes of its own, which the rules restrict
+            return None
+        return find_exposed_origin(directory, (*repositories, *removed), is_exposed)
+
+    def _iter_removed(self, shared: Sequence[SharedRecord]) -> Iterator[Repository]:
+        """Yield the removed repositories that would get their secrets back if they were added again."""
+        repositories = self.peer.replica.coterie.repositories
+        for id_ in sorted({secret.repository_id for secret in shared} - {""}):
+            item = None if repositories.get(id_) else repositories.get_last_known(id_)
+            if item and not (item.is_shared and repositories.find((item.bound_name,), self.peer.replica.me)):
+                yield item
+
+    def _build_origin_error(self, scope: str, name: str, origin: Repository, *, is_stored: bool) -> UserError:
+        is_removed = self.peer.replica.coterie.repositories.get(origin.id) is None
+        return build_clone_error(scope, name, origin, is_stored=is_stored, is_removed=is_removed)
 
     def list_unshared_rules(self) -> list[tuple[str, str]]:
         """Return the repository and name of the local rules whose secrets are shared without such rules."""
@@ -311,7 +330,7 @@ class SharedValueService:
         for repository, name in (item for item in self._find_unshared_rules(shared, rules) if item not in excused):
             local = self.local.environments.get(name, repository)
             if local and (origin := self._find_unguarded_origin(repository, name, local, shared, rules)):
-                raise build_clone_error(repository, name, origin, is_stored=True)
+                raise self._build_origin_error(repository, name, origin, is_stored=True)
             raise UserError(
                 f"the rules of the environment {name} are stored only on this machine, so they would not protect its "
                 "shared secrets on other machines",

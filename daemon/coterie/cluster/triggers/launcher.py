@@ -104,7 +104,7 @@ class WorkflowLauncher:
             return None
         if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
             return None
-        event = build_workflow_run_event(start.action, run, submission, replica.runs)
+        event = build_workflow_run_event(start.action, run, submission, replica.runs, replica.members.get_name)
         identity = get_repository_identity(submission.payload)
         if identity and submission.git.repository == listener.git.repository:
             event["repository"] = build_repository_payload(listener.git) | identity

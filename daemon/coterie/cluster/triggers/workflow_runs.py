@@ -1,9 +1,10 @@
 """The payload of the `workflow_run` event. Source: docs.github.com, "Webhook events and payloads"."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.names import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
@@ -15,12 +16,15 @@ from coterie_protocols.workflow.trigger_filters import get_string_at
 RUN_STATUSES: Final = {"requested": "queued", "in_progress": "in_progress", "completed": "completed"}
 
 
-def build_workflow_run_event(action: str, run: Run, submission: Submission, runs: RunQueries) -> dict[str, Json]:
+def build_workflow_run_event(
+    action: str, run: Run, submission: Submission, runs: RunQueries, name_member: Callable[[PeerId], str] = str
+) -> dict[str, Json]:
     """Build `github.event` for an activity of `run`, whose plan is `submission`."""
     assert run.origin is not None, "only submitted runs have activities"
     git, payload, plan, origin = submission.git, submission.payload, submission.plan, run.origin
     repository, actor = build_repository_payload(git) | get_repository_identity(payload), build_user_payload(git.actor)
     person, inherited = runs.get_person(run), get_string_at(payload, "workflow_run", "triggering_actor", "login")
+    requester = person.login if person else name_member(origin.submitter) if origin.rerun else inherited
     pull_request = payload.get("pull_request")
     head = pull_request.get("head") if isinstance(pull_request, dict) else None
     head_repository = head.get("repo", repository) if isinstance(head, dict) else repository
@@ -52,7 +56,7 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
         "run_started_at": format_rfc3339(origin.submitted_ms),
         "updated_at": format_rfc3339(runs.get_ended_ms(run) or origin.submitted_ms),
         "actor": actor,
-        "triggering_actor": build_user_payload(person.login if person else inherited or git.actor),
+        "triggering_actor": build_user_payload(requester or git.actor),
     }
     workflow: dict[str, Json] = {"id": workflow_id, "name": plan.name, "path": plan.file, "state": "active"}
     return {"action": action, "workflow_run": workflow_run, "workflow": workflow}

@@ -26,7 +26,7 @@ from coterie.source.git.repository_names import build_host_facts, list_repositor
 from coterie_protocols.clock.transitions import SYNCED_KEY
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.repositories import Repository, derive_repository_id
+from coterie_protocols.scheduling.repositories import Repository, derive_watched_id
 from coterie_protocols.workflow.filter_pattern import validate_pattern
 
 
@@ -66,8 +66,13 @@ class RepositoryWatcher:
         """The watched directories by repository ID."""
         return {self._derive_id(entry): entry for entry in self._list}
 
+    def get_bound_names(self, repository_id: str) -> tuple[str, ...]:
+        """Return the names whose local values a repository's runs get, if this machine watches it."""
+        entry = self.entries.get(repository_id)
+        return entry.bound_names if entry else ()
+
     def _derive_id(self, entry: WatchEntry) -> str:
-        return derive_repository_id("watched", self._me, entry.directory)
+        return derive_watched_id(self._me, entry.directory)
 
     async def run(self) -> None:
         """Poll every directory each `interval_s` seconds until cancelled."""

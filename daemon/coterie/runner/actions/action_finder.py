@@ -62,7 +62,7 @@ class ActionFinder:
     """Resolves `./path` in the job's workspace, and downloads the actions of other repositories next to it.
 
     `source` is the tar file of the submitted tree, which `$/path` refers to. `file` is the name by which the workflow
-    was called.
+    was called or, if it `is_top_level`, its path.
     """
 
     def __init__(
@@ -73,6 +73,8 @@ class ActionFinder:
         policy: Policy = ALLOW_ALL,
         source: Path | None = None,
         file: str = "",
+        *,
+        is_top_level: bool = False,
     ) -> None:
         self.sources = sources
         self.has_own_engine = False
@@ -84,7 +86,7 @@ class ActionFinder:
         self._write = write
         self._resolved: dict[RepositoryAction, ResolvedAction] = {}
         self._source = source
-        self._file, self._path = read_reference(file), file
+        self._file, self._path = None if is_top_level else read_reference(file), file
         self._lock: ActionLock | None = None
         self._has_read_lock = False
 
@@ -234,6 +236,8 @@ class ActionFinder:
         pinned = replace(reference, ref=commit or reference.ref)
         try:
             with translate_disk_errors(self._actions_dir):
+                if commit is not None:
+                    await self._require_allowed_commit(reference, commit)
                 root = await self.sources.download(pinned, self._actions_dir, self._write, self._staging_dir)
         except ActionUnreachable as error:
             raise _ActionUnavailable(str(error)) from None
@@ -243,6 +247,12 @@ class ActionFinder:
         if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
         return action
+
+    async def _require_allowed_commit(self, action: RepositoryAction, commit: str) -> None:
+        """Raise DeniedByPolicy if the lockfile replaces a ref that the policy allows with a commit that it does not."""
+        reason = find_action_violation(self._policy, f"{action.location.lower()}@{commit}")
+        if reason and await self.sources.find_commit(action) != commit:
+            raise DeniedByPolicy(f"{reason}, and {self._lock_name} uses it in place of {action.ref}")
 
     def _resolve_local(self, reference: LocalAction) -> ResolvedAction:
         directory = self._workspace / reference.path

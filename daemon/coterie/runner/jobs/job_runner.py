@@ -270,6 +270,7 @@ class JobRunner:
             settings.policy,
             request.source,
             request.config.submission.plan.file,
+            is_top_level=not request.config.submission.git.workflow_ref,
         )
         isolation = await self._sandboxes.select_isolation(self.settings, request.config.submission)
         timeout = request.job.timeout_minutes  # an expression cannot be evaluated before the job is set up
