@@ -308,6 +308,10 @@ def test_a_dispatch_is_placed_again_if_the_record_of_its_commit_loses() -> None:
     assert [start.trigger.workflow for start in world.checker.starts].count("manual") == 1
 
 
+_IDLE_FOUNDER: Final = (Member("founder", labels=LABELS, slots=0), *MEMBERS[1:])
+"""If the founder built v1, its failure would delay v2 too."""
+
+
 async def _overtake_a_build(world: World) -> None:
     """The machine that builds v1 fails, so that v2 is ready first."""
     world.forge.push()
@@ -320,7 +324,7 @@ async def _overtake_a_build(world: World) -> None:
 
 
 def test_a_slow_run_does_not_deploy_over_a_later_commit() -> None:
-    assert list_started(simulate(_overtake_a_build, "staging"), "deploy") == ["v2"]
+    assert list_started(simulate(_overtake_a_build, "staging", members=_IDLE_FOUNDER), "deploy") == ["v2"]
 
 
 def test_a_deployment_that_was_suspended_before_its_start_yields_to_a_later_one(
@@ -640,7 +644,7 @@ def test_without_the_wait_for_replicas_a_commit_is_deployed_twice(monkeypatch: p
 def test_without_ref_groups_an_earlier_commit_is_deployed_last(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proposals, "list_ref_groups", lambda *_: ())
     with pytest.raises(CheckFailed, match="after one of a later state"):
-        simulate(_overtake_a_build, "staging")
+        simulate(_overtake_a_build, "staging", members=_IDLE_FOUNDER)
 
 
 def test_without_the_wait_for_confirmation_two_runs_start(monkeypatch: pytest.MonkeyPatch) -> None:
