@@ -138,7 +138,8 @@ stagger_s: 0.5
 # Seconds to wait for competing claims before starting a claimed task, if the membership has just changed.
 settle_s: 0.25
 # What this machine does with a running task if it cannot reach any member before its lease expires: `continue` (the
-# task may run twice, and only one result is used) or `stop` (the task's steps are killed).
+# task may run twice, and only one result is used) or `stop` (the task's steps are killed, and this machine starts no
+# task until a member responds).
 when_isolated: continue
 
 # Stopping tasks and the daemon

@@ -46,6 +46,8 @@ class Candidates:
     """Whether another daemon is running with this peer's key."""
     is_offer_known: bool = True
     """Whether the online members know which jobs this peer accepts (see `replica/offer_acks.py`)."""
+    is_unanswered: bool = False
+    """Whether a lease has expired for lack of a response, and no member has responded since."""
 
     def __post_init__(self) -> None:
         self.policy = self.settings.policy
@@ -305,8 +307,8 @@ class Candidates:
         return self.paused if peer == self.me else announcement is not None and announcement.draining
 
     def is_isolated(self) -> bool:
-        """Return whether no other member is connected."""
-        return not self.presence.has_connected(self.state.members)
+        """Return whether no other member is reachable. A frozen member keeps its connections open."""
+        return self.is_unanswered or not self.presence.has_connected(self.state.members)
 
     def requires_connectivity(self, careful: bool) -> bool:
         """Return whether a task must stop while no other member is connected. Never true with a single member."""

@@ -249,6 +249,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
 
     def renew(self, announced_at: float) -> None:
         """Renew all leases from `announced_at`, the time of a heartbeat after which another member responded."""
+        self._candidates.is_unanswered = False
         for held in self._held.values():
             if not held.is_protected:
                 held.lease_until = max(held.lease_until, announced_at + self._settings.lease_s)
@@ -259,6 +260,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             if held.lease_until > now or not self._can_expire(held):
                 continue
             if not held.is_protected:
+                self._candidates.is_unanswered = True
                 self.stop(cid, "released", "the lease expired while no other member was reachable", effects)
                 continue
             if held.stop in (None, "cancelled"):
@@ -279,8 +281,8 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         )
 
     def requires_connectivity(self) -> bool:
-        """Return whether any claim must be released when no other member is reachable."""
-        return any(self._must_stop_when_isolated(held) for held in self._held.values())
+        """Return whether a member must respond for this peer to keep a claim, or to claim such tasks again."""
+        return self._candidates.is_unanswered or any(map(self._must_stop_when_isolated, self._held.values()))
 
     def get_deadlines(self) -> list[float]:
         """Return the times at which claims settle and leases expire."""

@@ -68,6 +68,21 @@ def test_unresponsive_connection_counts_as_isolation() -> None:
     assert at <= LEASE_S
 
 
+def test_isolated_holder_claims_again_only_after_a_response() -> None:
+    """The connections stay open, as they do to a frozen relay."""
+    play = SchedulerScenario(rank=0, settings=scheduling(when_isolated="stop"))
+    stage = play.stage
+    (start,) = of(play.begin(), StartTask)
+    stage.wait_for(StopTask)
+    happened = [*stage.handle(TaskEnded(start.run, start.task, start.claim, None)), *untimed(stage.wait(10 * LEASE_S))]
+    assert not of(happened, StartTask)
+    asked = [peer for peer, message in sends(happened) if isinstance(message, SyncRequest)]
+    other, clock = next(number for number in WORKERS if key(number).peer_id == asked[-1]), stage.replica.clock
+    response = SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=False)
+    happened = [*stage.deliver_message(other, response), *untimed(stage.wait(LEASE_S / 2))]
+    assert [start.attempt for start in of(happened, StartTask)] == [2]
+
+
 def test_holder_stops_first_after_waking_from_suspend() -> None:
     """The clock advanced during the suspend, so the lease has expired by the time of the first stimulus."""
     play = SchedulerScenario(rank=0, settings=scheduling(when_isolated="stop"))
