@@ -120,6 +120,14 @@ async def test_mirror_credentials_are_masked_if_the_owner_passes_them(tmp_path: 
     assert "publish" not in harness.log.text
 
 
+async def test_proxy_credentials_are_masked(tmp_path: Path) -> None:
+    proxies = {"HTTPS_PROXY": "http://al:p%40ss@p.test:3128", "http_proxy": "bo:proxy@p.test", "ALL_PROXY": "t0k@p"}
+    harness = RunnerHarness(tmp_path, replace(SETTINGS, env=filter_environment(proxies)))
+    await harness.run_steps(r"- run: echo $HTTPS_PROXY $http_proxy $ALL_PROXY proxy; printf 'al:p\100ss' | base64")
+    assert "http://***@p.test:3128 ***@p.test ***p proxy" in harness.log.lines
+    assert "YWw6cEBzc" not in harness.log.text  # the Proxy-Authorization header, which `curl -v` prints
+
+
 def test_further_variables_are_passed_by_pattern() -> None:
     env = filter_environment({"SCCACHE_DIR": "a", "CC": "b", "CCX": "c"}, ("SCCACHE_*", "CC"))
     assert env.keys() == {"PATH", "SCCACHE_DIR", "CC"}

@@ -32,6 +32,7 @@ from coterie.runner.jobs.contexts import (
 from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
 from coterie.runner.jobs.environment import (
     build_base_environment,
+    find_proxy_credentials,
     prepare_container_environment,
     prepare_job_environment,
 )
@@ -308,7 +309,7 @@ class JobRunner:
         env = prepare_job_environment(
             workspace, request.config.base_env, isolation.confinement, mirrors, self._sandboxes.overlay.remedy
         )
-        for credential in settings.mirrors.credentials:
+        for credential in (*settings.mirrors.credentials, *find_proxy_credentials(settings.env)):
             request.config.masker.add(credential)
         if gpus.reserved:
             log.handle_line(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
