@@ -19,6 +19,7 @@ from coterie.api.socket_file import ControlSocket
 from coterie.app.data_directory import MembershipRecord, build_membership, write_membership
 from coterie.app.event_loop import get_shutdown_signals, stop_on_first_signal
 from coterie.app.service_notify import SystemdNotifier
+from coterie.formats.multiaddrs import shorten_peer_id
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.bootstrap.methods import extract_peer_id
 from coterie.network.connections.address_book import NoPeerStore
@@ -29,6 +30,7 @@ from coterie.ports.network import KnownAddress, KnownPeer
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.backoff import increase_backoff
+from coterie_protocols.clock.ops import Join
 from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.joining_peer import JoiningPeer
@@ -197,9 +199,11 @@ class _JoinHandshake(NoPeerStore):
         return NetworkView(verdict, report, len(others), is_joining=True)
 
     def _name_contact(self, peer: PeerId) -> str:
-        """Describe a member whose name is unknown. An invitation lists its issuer first."""
-        is_inviter = peer == next(iter(self._membership.contacts), None)
-        return "the inviting machine" if is_inviter else f"the member …{peer[-6:]}"
+        """Describe a member whose name is unknown."""
+        is_inviter = any(
+            isinstance(op, Join) and op.certificate.issuer == peer for op in self._membership.events[0].ops
+        )
+        return "the inviting machine" if is_inviter else f"the member {shorten_peer_id(peer)}"
 
     def build_pending_error(self, network: Libp2pNetwork) -> UserError:
         """Return an error that explains why this machine is not a member yet."""

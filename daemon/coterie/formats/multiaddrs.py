@@ -1,4 +1,6 @@
-"""Formats libp2p addresses for people."""
+"""Formats libp2p addresses and peer IDs for people."""
+
+PEER_CHARS = 8
 
 
 def format_endpoint(address: str) -> str:
@@ -8,3 +10,8 @@ def format_endpoint(address: str) -> str:
         return address
     host = f"[{parts[1]}]" if parts[0] == "ip6" else parts[1]
     return " ".join([f"{host}:{parts[3]}", *parts[4:]])
+
+
+def shorten_peer_id(peer: str | None) -> str:
+    """Return the end of a peer ID, because all Ed25519 peer IDs share a prefix."""
+    return f"…{peer[-PEER_CHARS:]}" if peer else ""

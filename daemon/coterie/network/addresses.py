@@ -109,6 +109,11 @@ def _parse_circuit_address(text: str, peer: PeerId) -> Multiaddr | None:
         return None
 
 
+def is_on_web_port(address: str) -> bool:
+    """Return whether `address` is a direct, public one on port 443, like those of a relay."""
+    return CIRCUIT not in address and is_public(address) and split_multiaddr(address)[3:4] == ["443"]
+
+
 def extract_relay_id(text: str) -> PeerId:
     """Return the ID of the relay in a `/p2p-circuit` address."""
     return PeerId(text.partition(CIRCUIT)[0].rpartition("/p2p/")[2])

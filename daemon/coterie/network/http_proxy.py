@@ -19,7 +19,13 @@ from coterie_protocols.errors import UserError
 
 RESPONSE_BYTES_MAX: Final = 16 * 1024
 _PORTS: Final = {"http": 80, "https": 443}
-_REFUSALS: Final = {403: ", so it may allow only port 443", 407: ", so it needs other credentials"}
+UPSTREAM_FAILURE: Final = ", so it cannot reach that address"
+"""The end of the errors that concern the destination rather than the proxy."""
+_REFUSALS: Final = {
+    403: ", so it may allow only port 443",
+    407: ", so it needs other credentials",
+    **dict.fromkeys((502, 503, 504), UPSTREAM_FAILURE),
+}
 
 
 class ProxyError(ConnectionError):

@@ -2,15 +2,19 @@
 
 import errno
 import os
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from coterie.formats.humanize import format_names
 from coterie.formats.multiaddrs import format_endpoint
-from coterie.network.addresses import CIRCUIT, is_public, split_multiaddr
+from coterie.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public, split_multiaddr
+from coterie.network.http_proxy import UPSTREAM_FAILURE
 from coterie.network.report import DialReport, UnreachedReport
 
 RELAY_HINT: Final = 'add a relay on port 443 (see "Run a relay" in docs/network.md)'
 ADDRESSES_SHOWN_MAX: Final = 3
+_PROXY_HINT: Final = "set HTTPS_PROXY for this daemon, and keep that address out of NO_PROXY"
 _REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 _NO_ROUTE: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EADDRNOTAVAIL))
 
@@ -45,6 +49,38 @@ class Vantage:
     is_joining: bool = False
 
 
+def find_missing_relays(unreached: Sequence[UnreachedReport]) -> set[str]:
+    """Return the unreached members that relay for another one, or that listen on port 443 as a relay does."""
+    used = {extract_relay_id(dial.address) for entry in unreached for dial in entry.dials if CIRCUIT in dial.address}
+    return {
+        entry.peer
+        for entry in unreached
+        if entry.peer in used or any(is_on_web_port(dial.address) for dial in entry.dials)
+    }
+
+
+def depends_on_relays(unreached: UnreachedReport, relays: Collection[str]) -> bool:
+    """Return whether a member is on another network, and can be dialed only through one of `relays`."""
+    dials = unreached.dials
+    if unreached.peer in relays or any(dial.is_local and CIRCUIT not in dial.address for dial in dials):
+        return False
+    if any(CIRCUIT in dial.address and extract_relay_id(dial.address) in relays for dial in dials):
+        return True
+    return not any(is_public(dial.address) and CIRCUIT not in dial.address for dial in dials)
+
+
+def diagnose_missing_relay(members: Sequence[Member], relay: Member, vantage: Vantage) -> Trouble:
+    """Explain the missing paths to `members`, which may well be running."""
+    names = format_names([member.name for member in members])
+    fix = f"restore the path to {relay.name}; if it is gone for good, {_format_relay_hint(vantage)}"
+    return Trouble(f"No path to {names} without a relay.", fix)
+
+
+def _format_relay_hint(vantage: Vantage) -> str:
+    rejoin = "; then run `coterie down` here, and join with a new invitation"
+    return RELAY_HINT + rejoin if vantage.is_joining else RELAY_HINT
+
+
 def diagnose_path(member: Member, unreached: UnreachedReport, vantage: Vantage) -> Trouble:
     """Explain the failed dials to `member`. A machine that is off looks like one behind a firewall."""
     name = member.name
@@ -70,24 +106,27 @@ def diagnose_path(member: Member, unreached: UnreachedReport, vantage: Vantage) 
 
 def _find_cause(name: str, direct: list[DialReport], plausible: list[DialReport], vantage: Vantage) -> tuple[str, str]:
     """Return why no address works, and the fix for two machines that both cannot be dialed."""
-    relay = f"{RELAY_HINT}, then join with a new invitation" if vantage.is_joining else RELAY_HINT
+    relay = _format_relay_hint(vantage)
     if not direct:
         return "no direct address of it is known", relay
     if not plausible:
         return f"it has only private addresses on another network ({_format_dials(direct)})", relay
-    if proxied := next((dial for dial in plausible if dial.is_proxied), None):
+    if proxied := [dial for dial in plausible if dial.is_proxied]:
+        dial = min(proxied, key=lambda dial: dial.error.endswith(UPSTREAM_FAILURE))
+        cause = f"{_format_dials([dial])} failed: {dial.error}"
+        if dial.error.endswith(UPSTREAM_FAILURE):
+            return cause, f"allow TCP port {_get_port(dial)} in the firewall of {name}"
         fix = "check HTTPS_PROXY in this daemon's environment"
-        is_web_port = any(_get_port(dial) == "443" for dial in plausible)
-        return f"{_format_dials([proxied])} failed: {proxied.error}", fix if is_web_port else f"{relay}, or {fix}"
+        return cause, fix if any(_get_port(dial) == "443" for dial in plausible) else f"{relay}; or {fix}"
     if all(dial.error in _NO_ROUTE for dial in plausible):
-        fix = f"if this network has a proxy, set HTTPS_PROXY for this daemon; otherwise {relay}, with IPv4 and IPv6"
+        fix = f"if this network has a proxy, {_PROXY_HINT}; otherwise, on a server with IPv4 and IPv6, {relay}"
         return f"this machine has no route to {_format_dials(plausible)}", fix
     dial = min(plausible, key=lambda dial: (not dial.is_local, dial.error in _NO_ROUTE))
     cause = f"{_format_dials([dial])} failed: {dial.error}" if dial.error else f"trying {_format_dials(plausible)}"
     fix = f"allow TCP port {_get_port(dial)} in the firewall of {name}"
     if dial.is_local:
         return cause, f"{fix}; if it is on another network, {relay}"
-    restricted = "set HTTPS_PROXY for this daemon" if _get_port(dial) == "443" else relay
+    restricted = _PROXY_HINT if _get_port(dial) == "443" else relay
     return cause, f"{fix}; if this network allows only web traffic, {restricted}"
 
 

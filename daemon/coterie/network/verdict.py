@@ -8,7 +8,15 @@ from typing import Final, Literal
 from coterie.formats.humanize import format_names
 from coterie.network.addresses import extract_ip, is_global, is_loopback, is_public, split_multiaddr
 from coterie.network.own_addresses import OwnAddress
-from coterie.network.path_advice import RELAY_HINT, Member, Vantage, diagnose_path
+from coterie.network.path_advice import (
+    RELAY_HINT,
+    Member,
+    Vantage,
+    depends_on_relays,
+    diagnose_missing_relay,
+    diagnose_path,
+    find_missing_relays,
+)
 from coterie.network.path_advice import Trouble as Trouble
 from coterie.network.report import MappingReport, NetworkReport
 
@@ -37,7 +45,9 @@ def build_verdict(
     """Build the verdict. `others` are the members other than this peer, whose ID is `local_peer`."""
     reach = classify_reach(report)
     paths = diagnose_paths(report, others, local_peer, is_joining=is_joining)
-    own = () if is_joining else _find_reach_problems(reach, report)  # A joining peer needs only outbound connections.
+    # A peer that is joining, or that has lost its relay, needs only outbound connections.
+    has_lost_relay = reach == "nearby" and bool(find_missing_relays(report.connections.unreached))
+    own = () if is_joining or has_lost_relay else _find_reach_problems(reach, report)
     troubles = (*own, *_find_membership_problems(report, others, paths), *find_limited_relays(report, others))
     return Verdict(reach, _describe_reach(reach, report), troubles)
 
@@ -45,7 +55,7 @@ def build_verdict(
 def diagnose_paths(
     report: NetworkReport, others: Sequence[Member], local_peer: str, *, is_joining: bool = False
 ) -> tuple[Trouble, ...]:
-    """Explain the missing paths to the first few unreached members, starting with those known to be running."""
+    """Explain the missing paths to the first few unreached members, starting with relays and running members."""
     public = _list_public_addresses(report) if classify_reach(report) in ("anywhere", "likely") else ()
     relays = report.relay.relays if report.relay else ()
     vantage = Vantage(
@@ -54,8 +64,14 @@ def diagnose_paths(
         is_joining,
     )
     unreached = {entry.peer: entry for entry in report.connections.unreached}
-    members = sorted((member for member in others if member.peer in unreached), key=lambda member: not member.is_alive)
-    return tuple(diagnose_path(member, unreached[member.peer], vantage) for member in members[:PATHS_EXPLAINED_MAX])
+    missing = find_missing_relays(report.connections.unreached)
+    members = [member for member in others if member.peer in unreached]
+    members.sort(key=lambda member: (member.peer not in missing, not member.is_alive))
+    needs_relay = not vantage.addresses and not vantage.has_relay and any(member.peer in missing for member in members)
+    cut_off = [member for member in members if needs_relay and depends_on_relays(unreached[member.peer], missing)]
+    explained = [member for member in members if member not in cut_off][:PATHS_EXPLAINED_MAX]
+    troubles = tuple(diagnose_path(member, unreached[member.peer], vantage) for member in explained)
+    return (*troubles, diagnose_missing_relay(cut_off, members[0], vantage)) if cut_off else troubles
 
 
 def find_limited_relays(report: NetworkReport, others: Sequence[Member]) -> Iterator[Trouble]:
@@ -148,6 +164,11 @@ def _diagnose_unreachable(report: NetworkReport) -> Trouble:
         return Trouble(
             "This machine has a public address, but inbound connections fail.", _format_firewall_hint(report)
         )
+    if _has_only_ipv6(report):
+        return Trouble(
+            "This machine has only IPv6, and no peer has confirmed that it accepts inbound connections.",
+            f"allow TCP port {_get_listen_port(report)} in the firewalls of this machine and its router",
+        )
     if mapping is None:
         return Trouble(
             "The router blocks inbound connections.", f"{_format_forwarding_hint(report)}; or set `port_mapping: true`"
@@ -162,6 +183,14 @@ def _diagnose_unreachable(report: NetworkReport) -> Trouble:
         f"The router {mapping.gateway} blocks inbound connections, and port mapping failed.",
         f"{_format_forwarding_hint(report)}; or enable UPnP",
     )
+
+
+def _has_only_ipv6(report: NetworkReport) -> bool:
+    """Return whether there is no IPv4 port to forward. A container bridge has an IPv4 address, but no gateway."""
+    own = [entry.address for entry in report.addresses if entry.source == "listened" and not is_loopback(entry.address)]
+    has_gateway = report.mapping is None or report.mapping.gateway is not None
+    has_ipv4 = has_gateway and any(address.startswith("/ip4/") for address in own)
+    return not has_ipv4 and any(address.startswith("/ip6/") and is_public(address) for address in own)
 
 
 def _diagnose_mapping(report: NetworkReport, external: str) -> Trouble:

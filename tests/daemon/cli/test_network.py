@@ -28,6 +28,7 @@ GOOD = NetworkReport(
         OwnAddress("/ip4/192.168.7.2/tcp/7411", "listened"),
         OwnAddress("/ip6/fd00::2/tcp/7411", "listened"),
         OwnAddress(f"/ip4/9.9.9.1/tcp/4001/p2p/{OTHER}/p2p-circuit", "relayed"),
+        OwnAddress(f"/ip6/2620:fe::1/tcp/4001/p2p/{OTHER}/p2p-circuit", "relayed"),
     ),
     connections=ConnectionsReport(
         (OTHER,), 12, paths=(PathReport(OTHER, "relayed", "12D3KooWRelay", False, 0.04, 2048, 9),)
@@ -76,6 +77,7 @@ def test_publicly_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None
     assert "192.168.7.1 forwards 9.9.9.9:7411, for 9 min unless renewed" in text
     assert re.search(r"1 of 1 connected\n +beta  relayed by …\w+, 40 ms, 2 KiB in, 9 bytes out", text)
     assert "fix:" not in text
+    assert text.count("via beta") == 1
 
 
 def test_invite_warns_if_the_peer_is_only_locally_reachable(cli: Cli, network: FakeNetworkReporter) -> None:

@@ -51,6 +51,20 @@ def logs() -> Iterator[list[EventDict]]:
         yield entries
 
 
+async def test_failed_search_is_no_longer_reported_once_the_peer_connects() -> None:
+    async with open_libp2p_node(1) as remote:
+        address = format_bootstrap_address(remote)
+    async with open_libp2p_node(2, replace(SETTINGS, bootstrap=(address,))) as local:
+        with trio.fail_after(SEARCH_S_MAX):
+            for _ in range(4):  # so that the next search is not due soon
+                await local.libp2p.discover_peers()
+        async with open_libp2p_node(1, replace(SETTINGS, bootstrap=(format_bootstrap_address(local),))):
+            await poll_until(lambda: (report := local.libp2p.report().bootstrap) and report.state == "idle")
+            report = local.libp2p.report().bootstrap
+            assert report is not None
+            assert report.last == "all required peers are connected"
+
+
 async def test_offline_bootstrap_peer_is_reported_and_retried(logs: list[EventDict]) -> None:
     async with open_libp2p_node(1) as remote:
         address = format_bootstrap_address(remote)

@@ -197,3 +197,44 @@ def test_public_relay_is_reported() -> None:
     report = replace(make_report(GLOBAL), connections=ConnectionsReport((BOB.peer,), 1, paths=(path,)))
     (trouble,) = build_verdict(report, [BOB], "ME").troubles
     assert ("bob" in trouble.what, "Run a relay" in trouble.fix) == (True, True)
+
+
+RELAY = Member("12D3KooWRelay", "vps")
+ON_443 = DialReport("/ip4/9.9.9.1/tcp/443", False, TIMEOUT)
+THROUGH_RELAY = DialReport(RELAYED.address, False, TIMEOUT)
+
+
+def list_troubles(report: NetworkReport, dials: dict[Member, list[DialReport]], is_joining: bool = False) -> list[str]:
+    unreached = tuple(UnreachedReport(member.peer, tuple(dials[member])) for member in dials)
+    report = replace(report, connections=ConnectionsReport((), 0, unreached=unreached))
+    troubles = build_verdict(report, list(dials), "ME", is_joining=is_joining).troubles
+    return [f"{trouble.what} {trouble.fix}" for trouble in troubles]
+
+
+@pytest.mark.parametrize("is_joining", [False, True])
+@pytest.mark.parametrize(("relay", "other"), [(ON_443, [PRIVATE]), (PUBLIC, [PUBLIC, THROUGH_RELAY])])
+def test_lost_relay_explains_the_other_missing_paths(
+    relay: DialReport, other: list[DialReport], is_joining: bool
+) -> None:
+    dials = {Member(name, name): other for name in "abc"} | {BOB: [replace(PRIVATE, is_local=True)], RELAY: [relay]}
+    first, nearby, rest = list_troubles(NATED, dials, is_joining)
+    assert first.startswith("No response from vps")
+    assert nearby.startswith("No response from bob")
+    assert rest.startswith("No path to a, b and c without a relay. restore the path to vps;")
+    assert ("run `coterie down` here, and join" in rest) == is_joining
+
+
+def test_proxy_is_blamed_only_for_its_own_errors() -> None:
+    upstream = replace(ON_443, error="the proxy returned status 503, so it cannot reach that address", is_proxied=True)
+    assert "HTTPS_PROXY" not in list_troubles(NATED, {RELAY: [ON_443, upstream]})[-1]
+    assert "check HTTPS_PROXY" in list_troubles(NATED, {RELAY: [upstream, replace(upstream, error="status 407")]})[-1]
+    assert "NO_PROXY" in list_troubles(NATED, {RELAY: [ON_443]})[-1]
+
+
+@pytest.mark.parametrize(
+    "report",
+    [make_report(IPV6, LOOPBACK, mapping=None), make_report(IPV6, LOCAL, mapping=replace(CLOSED, gateway=None))],
+)
+def test_machine_with_only_ipv6_is_not_told_to_forward_a_port(report: NetworkReport) -> None:
+    (trouble,) = build_verdict(report, [BOB], "ME").troubles
+    assert trouble.fix.startswith("allow TCP port 7411 in the firewalls of this machine and its router")

@@ -39,7 +39,7 @@ def start_in_background(config: Path | None, overrides: Mapping[str, object], lo
     try:
         _wait_for_status(client, pid, ADMISSION_TIMEOUT_S)
     except TryLater as error:  # the daemon keeps trying to reach a member
-        print_message(f"warning: {error.message}")
+        print_message(f"warning: {error.message}\nhint: {error.hint}")
     except UserError:  # it has exited, for example because its invitation was rejected
         raise read_start_failure(log_file, start_offset) from None
     print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
@@ -82,7 +82,7 @@ def restart_daemon(socket: Path | None) -> StatusDocument:
 
 def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restarting: bool = False) -> StatusDocument:
     """Poll the daemon until it reports its status. Raise UserError if it exits, and TryLater after `timeout_s`."""
-    started_at, reason = time.monotonic(), "it is still stopping"
+    started_at, reason, hint = time.monotonic(), "it is still stopping", None
     exit_error = UserError("the daemon has exited", "see its log, or start it in the foreground: coterie up")
     try:
         process = open_pidfd(pid)
@@ -93,7 +93,7 @@ def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restartin
             try:
                 status = client.status()
             except UserError as error:
-                reason = error.message
+                reason, hint = error.message, error.hint if isinstance(error, RequestRejected) else None
             else:
                 if not is_restarting or status["uptime_s"] < time.monotonic() - started_at:
                     return status
@@ -101,4 +101,4 @@ def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restartin
                 raise exit_error
     finally:
         os.close(process)
-    raise TryLater(f"the daemon is not ready after {timeout_s:g} s: {reason}", "check it with: coterie status")
+    raise TryLater(f"the daemon is not ready after {timeout_s:g} s: {reason}", hint or "check it with: coterie status")

@@ -86,13 +86,15 @@ def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
 
 
 def _format_addresses(addresses: Sequence[OwnAddressDocument], names: Mapping[str, str]) -> Iterator[Line]:
-    formatted = [format_address(address["address"], names) for address in addresses[:ADDRESSES_SHOWN_MAX]]
+    distinct = {format_address(entry["address"], names): entry for entry in addresses}  # A relay may have several.
+    formatted = list(distinct)[:ADDRESSES_SHOWN_MAX]
     width = max(map(len, formatted), default=0)
-    for number, (address, text) in enumerate(zip(addresses, formatted, strict=False)):
+    for number, text in enumerate(formatted):
+        address = distinct[text]
         detail = f", {address['detail']}" if address["source"] == "mapped" else ""
         yield "" if number else "addresses", f"{text.ljust(width)}  {ADDRESS_SOURCES[address['source']]}{detail}"
-    if len(addresses) > len(formatted):
-        yield "", f"and {len(addresses) - len(formatted)} more; use --json to see all"
+    if len(distinct) > len(formatted):
+        yield "", f"and {len(distinct) - len(formatted)} more; use --json to see all"
 
 
 def format_address(address: str, names: Mapping[str, str]) -> str:

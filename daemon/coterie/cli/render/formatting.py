@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
+from coterie.formats.multiaddrs import shorten_peer_id as shorten_peer_id
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import get_conclusion, is_failed_job
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 RUN_CHARS = 12
 EXECUTION_CHARS = 16  # `ex-`, nine characters of timestamp, and four random ones
 EXECUTION_PREFIX = "ex-"
-PEER_CHARS = 8
 DIGEST_CHARS = 12
 PARTIAL_HISTORY: Final = "recent runs only; older runs are still syncing"
 """The text that describes the run history of a machine that has just joined."""
@@ -32,11 +32,6 @@ def shorten_run_id(run: str) -> str:
     if run.isdecimal():
         return run
     return run[: EXECUTION_CHARS if run.startswith(EXECUTION_PREFIX) else RUN_CHARS]
-
-
-def shorten_peer_id(peer: str | None) -> str:
-    """Return the end of a peer ID, because all Ed25519 peer IDs share a prefix."""
-    return f"…{peer[-PEER_CHARS:]}" if peer else ""
 
 
 def shorten_digest(digest: str) -> str:

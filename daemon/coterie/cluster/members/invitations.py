@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coterie.cluster.members.views import InviteView
-from coterie.network.addresses import CIRCUIT, extract_relay_id, is_public, split_multiaddr
+from coterie.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.genesis_and_join import (
@@ -100,9 +100,9 @@ def select_contacts(
     is_dialable = bool(addresses) and is_public(addresses[0])
     required = _select_ip_versions(local_peer, addresses) if is_dialable else local_contacts[:1]
     required += [contact for contact in local_contacts if _is_private_ipv4(contact.address)][:1]
-    relays = [peer for peer in known if any(map(_is_on_web_port, known[peer]))]
+    relays = [peer for peer in known if any(map(is_on_web_port, known[peer]))]
     relays += [peer for peer in map(extract_relay_id, addresses) if peer in known]
-    if relays and not any(map(_is_on_web_port, addresses)):
+    if relays and not any(map(is_on_web_port, addresses)):
         required += _select_ip_versions(relays[0], known[relays[0]])
     optional = [*remote_contacts[:1], *local_contacts, *remote_contacts[1:]]
     optional.sort(key=lambda contact: CIRCUIT in contact.address)
@@ -111,14 +111,10 @@ def select_contacts(
 
 def _select_ip_versions(peer: PeerId, addresses: Iterable[str]) -> list[MemberContact]:
     """Return the best direct address of `peer`, and the best public one of the other IP version."""
-    direct = sorted((text for text in addresses if CIRCUIT not in text), key=lambda text: not _is_on_web_port(text))
+    direct = sorted((text for text in addresses if CIRCUIT not in text), key=lambda text: not is_on_web_port(text))
     other = [text for text in direct if is_public(text) and text.startswith("/ip6/") != direct[0].startswith("/ip6/")]
     return [MemberContact(peer, address) for address in (*direct[:1], *other[:1])]
 
 
 def _is_private_ipv4(address: str) -> bool:
     return CIRCUIT not in address and address.startswith("/ip4/") and not is_public(address)
-
-
-def _is_on_web_port(address: str) -> bool:
-    return CIRCUIT not in address and is_public(address) and split_multiaddr(address)[3:4] == ["443"]

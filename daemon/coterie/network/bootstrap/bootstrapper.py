@@ -115,8 +115,8 @@ class Bootstrapper:
                 due = trio.current_time() >= self._next_at
                 if self._requested.is_set() or (due and self._can_find(connector.get_needs())):
                     await self._run_round(search, connector)
-                elif not connector.get_needs():
-                    self._failures = 0
+                elif self._failures and not connector.get_needs():  # The missing peers have connected by themselves.
+                    self._failures, self._last_outcome = 0, _format_outcome(0, frozenset())
                 await self._wait(addresses_changed)
 
     def _can_find(self, needs: frozenset[Need]) -> bool:
