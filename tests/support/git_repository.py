@@ -11,8 +11,9 @@ ENVIRON = {
     "GIT_AUTHOR_EMAIL": "ada@example.org",
     "GIT_COMMITTER_NAME": "Ada",
     "GIT_COMMITTER_EMAIL": "ada@example.org",
-    "GIT_CONFIG_GLOBAL": "/dev/null",
-    "GIT_CONFIG_SYSTEM": "/dev/null",
+    # These paths cannot exist. As root, `git config --global` would replace /dev/null itself with a file.
+    "GIT_CONFIG_GLOBAL": "/dev/null/config",
+    "GIT_CONFIG_SYSTEM": "/dev/null/config",
 }
 
 
