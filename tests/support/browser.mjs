@@ -10,8 +10,12 @@ const AsyncFunction = (async () => {}).constructor;
 
 const browser = await chromium.launch({
   executablePath: process.argv[2],
-  // Only localhost resolves.
-  args: ["--no-sandbox", "--disable-dev-shm-usage", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"],
+  // Only names of the loopback address resolve. Unlike localhost, ci.test is not a secure context.
+  args: [
+    "--no-sandbox",
+    "--disable-dev-shm-usage",
+    "--host-resolver-rules=MAP ci.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
+  ],
 });
 
 /** Returns one line per accessibility violation. */

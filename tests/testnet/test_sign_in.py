@@ -20,6 +20,7 @@ from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, until
 pytestmark = [pytest.mark.nightly, pytest.mark.daemons, pytest.mark.needs_tool("gitea")]
 
 WAIT_S_MAX = 120.0
+HOST = "ci.test"
 SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False, "repository_interval_s": 1}
 CI = """
 name: CI
@@ -128,6 +129,9 @@ READER = """
     await page.locator(".failed-job h3 a").click();
     await page.getByText("Jump to failure").waitFor();
     await inspect("link-log");
+    await page.evaluate(() => addEventListener("copy", (copy) => (window.copied = copy.clipboardData.getData("text"))));
+    await button("Copy selected lines").click();
+    await page.waitForFunction(() => window.copied?.includes("exit code 1"));
     await signIn("rita");
     await page.locator(".flaky").waitFor();
     const buttons = await page.locator("main button").allInnerTexts();
@@ -152,7 +156,10 @@ def find_free_port() -> int:
 
 @contextmanager
 def serve_failover_proxy(ports: list[int]) -> Generator[str]:
-    """Forward each connection to the first of the ports that accepts it, and yield the proxy's URL."""
+    """Forward each connection to the first of the ports that accepts it, and yield the proxy's URL.
+
+    Browsers treat the URL like one in a private network without TLS, where they withhold some features and headers.
+    """
 
     class Handler(BaseRequestHandler):
         def handle(self) -> None:
@@ -168,7 +175,7 @@ def serve_failover_proxy(ports: list[int]) -> Generator[str]:
         server.daemon_threads = True
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield f"http://127.0.0.1:{server.server_address[1]}"
+            yield f"http://{HOST}:{server.server_address[1]}"
         finally:
             server.shutdown()
 
@@ -230,7 +237,8 @@ def test_a_person_reruns_approves_and_rolls_back_while_a_member_fails(
 
             argument = {"password": PASSWORD, "directory": os.fspath(tmp_path), "timeoutMs": WAIT_S_MAX * 1000}
             argument |= {"pid": two.pid, "hidden": hidden}
-            options = {"width": 390, "allowed_errors": ("401", "403", "404", "net::ERR_", gitea.host)}
+            allowed_errors = ("401", "403", "404", "net::ERR_", gitea.host, "Opener-Policy header has been ignored")
+            options = {"width": 390, "allowed_errors": allowed_errors}
             assert chromium.visit(url, PRELUDE + WRITER, argument, **options) == []
             argument["run"] = wait_for_run(event="workflow_dispatch", awaits_approval=True)
             link = one.client.issue_run_link(failed)["url"]
@@ -238,4 +246,6 @@ def test_a_person_reruns_approves_and_rolls_back_while_a_member_fails(
             assert (problems, buttons, statuses) == ([], [], [403, 403, 403, 404])
             assert ("Round totals" in text, "hidden" in text) == (True, False)
             badge = run_command(one, "workflow", "link", "--badge", "shop").strip()
-            assert 'aria-label="CI: running"' in httpx.get(badge, trust_env=False).text
+            headers = {"Host": url.removeprefix("http://")}
+            response = httpx.get(badge.replace(HOST, "127.0.0.1"), headers=headers, trust_env=False)
+            assert 'aria-label="CI: running"' in response.text

@@ -2,6 +2,7 @@
 
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 import { now, useLiveQuery } from "./api.js";
+import { copyText } from "./clipboard.js";
 import { IS_REMOTE, LINK } from "./router.js";
 
 export {
@@ -121,7 +122,7 @@ export function EmptyState({ children, command }) {
 export function Command({ text }) {
   const [copied, setCopied] = useState(false);
   const copy = async () => {
-    await navigator.clipboard.writeText(text);
+    await copyText(text);
     setCopied(true);
     setTimeout(setCopied, COPIED_MS, false);
   };

@@ -1,6 +1,7 @@
 // The job log viewer, with collapsible steps, search and linkable line numbers.
 
 import { ApiError, getText, withSession } from "../api.js";
+import { copyText } from "../clipboard.js";
 import { LINK, navigate, useLocation } from "../router.js";
 import { Button, ErrorMessage, StatusIcon, html, useEffect, useMemo, useState } from "../components.js";
 import { useAutoScroll } from "./autoscroll.js";
@@ -106,5 +107,5 @@ async function copy(path, prefix, selected) {
   const lines = text.split("\n");
   const selectedLines = selected ? lines.slice(selected[0] - 1, selected[1]) : lines;
   const jobLines = selectedLines.map((line) => stripJobPrefix(line, prefix)).filter((line) => line !== null);
-  await navigator.clipboard.writeText(jobLines.map(toPlainText).join("\n"));
+  await copyText(jobLines.map(toPlainText).join("\n"));
 }
