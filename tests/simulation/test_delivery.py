@@ -74,7 +74,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [*PAST_FAILURES, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize("seed", [*PAST_FAILURES, *mark_nightly((*range(2, 10), 902147))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, has_jobs=seed not in PAST_FAILURES)
 

@@ -39,9 +39,10 @@ async def push_as_jobs_and_people(world: World, rng: Random, until_s: float, pee
     forge = world.forge
     await world.swarm.until(READY_S)
     while world.swarm.medium.now() < until_s:
-        with suppress(UserError):
-            commit = forge.commit(forge.newest.refs.get(GENERATED, forge.newest.refs[MAIN]))
-            await push_as_job(world, peer, commit, rng.choice(("accepted", "rejected", "lost")))
+        if any(peer.replica.coterie.repositories):  # with old state, it has no such job until it has caught up
+            with suppress(UserError):
+                commit = forge.commit(forge.newest.refs.get(GENERATED, forge.newest.refs[MAIN]))
+                await push_as_job(world, peer, commit, rng.choice(("accepted", "rejected", "lost")))
         await trio.sleep(rng.choice((0.1, 4.0)))
         forge.push(GENERATED)
         await trio.sleep(rng.uniform(20, 60))
