@@ -171,7 +171,9 @@ class Libp2pNetwork:
             len(peers) - len(members),
             self.components.counters.dropped[KEY_MISMATCH_REASON],
             self.components.paths.report_paths(members),
-            self.components.paths.report_unreached(wanted - {self.peer_id}, self.addresses()),
+            self.components.paths.report_unreached(
+                wanted - {self.peer_id}, self.addresses(), self.components.dialer.proxy
+            ),
         )
         return self.components.reporters.report(self.components.addresses.get_entries(), connections)
 

@@ -112,7 +112,9 @@ def _find_cause(name: str, direct: list[DialReport], plausible: list[DialReport]
     if not plausible:
         return f"it has only private addresses on another network ({_format_dials(direct)})", relay
     if proxied := [dial for dial in plausible if dial.is_proxied]:
-        dial = min(proxied, key=lambda dial: dial.error.endswith(UPSTREAM_FAILURE))
+        dial = min(proxied, key=lambda dial: (not dial.error, dial.error.endswith(UPSTREAM_FAILURE)))
+        if not dial.error:
+            return f"trying {_format_dials(proxied)} through the proxy", "run `coterie network status` again shortly"
         cause = f"{_format_dials([dial])} failed: {dial.error}"
         if dial.error.endswith(UPSTREAM_FAILURE):
             return cause, f"allow TCP port {_get_port(dial)} in the firewall of {name}"

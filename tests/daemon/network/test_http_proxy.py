@@ -10,7 +10,6 @@ import trio
 
 from contracts.libp2p_node import SETTINGS, make_node_key, open_libp2p_node, wait_until_connected
 from contracts.network_contract import poll_until
-from coterie.network.addresses import Multiaddr
 from coterie.network.connections import dialer
 from coterie.network.connections.proxy_dialer import ProxyDialer
 from coterie.network.http_proxy import HttpProxy, ProxyError, read_proxy
@@ -58,6 +57,14 @@ async def test_member_is_reached_through_the_proxy(server: tuple[ConnectProxy, i
         await poll_until(lambda: node.libp2p.report().connections.paths[0].rtt_s)
         (path,) = node.libp2p.report().connections.paths
         assert (path.route, path.is_proxied) == ("direct", True)
+
+
+async def test_a_proxied_dial_is_reported_before_it_has_ended(server: tuple[ConnectProxy, int]) -> None:
+    async with open_libp2p_node(2, replace(make_settings(f"127.0.0.1:{server[1]}"), proxy_delay_s=600.0)) as node:
+        node.network.keep_connected(PEER, [f"/dns/{NAME}/tcp/443"])
+        await poll_until(lambda: "cannot resolve the name" in str(node.libp2p.report().connections.unreached))
+        (unreached,) = node.libp2p.report().connections.unreached
+        assert [(dial.is_proxied, bool(dial.error)) for dial in unreached.dials] == [(False, True), (True, False)]
 
 
 @pytest.mark.parametrize(("user_info", "status"), [(USER_INFO, "403"), ("ann:s3cret", "407")])
@@ -116,5 +123,5 @@ def test_only_public_addresses_of_members_are_proxied(address: str, is_proxied: 
     proxy = read_proxy({"HTTPS_PROXY": "proxy.invalid:3128", "NO_PROXY": ".corp.example, 9.9.8.0/24"})
     assert proxy is not None
     proxy_dialer = ProxyDialer(proxy, cast(Any, None), {PEER}.__contains__)
-    assert proxy_dialer.can_dial(PEER, Multiaddr(address)) == is_proxied
-    assert not proxy_dialer.can_dial(make_node_key(2).peer_id, Multiaddr(address))
+    assert proxy_dialer.can_dial(PEER, address) == is_proxied
+    assert not proxy_dialer.can_dial(make_node_key(2).peer_id, address)

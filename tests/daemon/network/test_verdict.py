@@ -229,6 +229,9 @@ def test_proxy_is_blamed_only_for_its_own_errors() -> None:
     assert "HTTPS_PROXY" not in list_troubles(NATED, {RELAY: [ON_443, upstream]})[-1]
     assert "check HTTPS_PROXY" in list_troubles(NATED, {RELAY: [upstream, replace(upstream, error="status 407")]})[-1]
     assert "NO_PROXY" in list_troubles(NATED, {RELAY: [ON_443]})[-1]
+    pending = replace(upstream, error="")
+    assert "HTTPS_PROXY" not in list_troubles(NATED, {RELAY: [ON_443, pending]})[-1]
+    assert "status 503" in list_troubles(NATED, {RELAY: [pending, upstream]})[-1]
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ class Dialer:
                 nursery.start_soon(self._dial_staggered, peer, address, method, previous_failed, failed, race)
                 previous_failed = failed
             for address in addresses:
-                if self.proxy and self.proxy.can_dial(peer, address):
+                if self.proxy and self.proxy.can_dial(peer, str(address)):
                     nursery.start_soon(self._dial_proxied, peer, address, method, self.proxy, nursery.cancel_scope)
 
     async def _dial_proxied(

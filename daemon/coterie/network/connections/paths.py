@@ -3,10 +3,11 @@
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from coterie.network.addresses import CIRCUIT, get_local_networks, is_local
+from coterie.network.addresses import CIRCUIT, get_local_networks, is_local, parse_dialable_untrusted
 from coterie.network.connections.address_book import ADDRESSES_MAX, PEERS_MAX, AddressBook
 from coterie.network.connections.dialer import DialAttempt
 from coterie.network.connections.links import Link, PeerSession, Route
+from coterie.network.connections.proxy_dialer import ProxyDialer
 from coterie.network.connections.table import ConnectionTable
 from coterie.network.report import DialReport, PathReport, UnreachedReport
 from coterie.network.transport.connection import find_circuit
@@ -44,7 +45,9 @@ class PathReporter:
         """Describe the best connection to each of `members` that is connected."""
         return tuple(_report_path(session) for session in map(self._connections.get_session, members) if session)
 
-    def report_unreached(self, wanted: Collection[PeerId], own: Collection[str]) -> tuple[UnreachedReport, ...]:
+    def report_unreached(
+        self, wanted: Collection[PeerId], own: Collection[str], proxy: ProxyDialer | None
+    ) -> tuple[UnreachedReport, ...]:
         """Describe the addresses of each of `wanted` that is not connected. `own` are this peer's addresses."""
         networks, unreached = get_local_networks(), list[UnreachedReport]()
 
@@ -53,14 +56,19 @@ class PathReporter:
 
         for peer in sorted(set(wanted) - self._connections.peers()):
             failures = self._failures.get(peer) or {}
-            untried = (
-                address for address in self._address_book.get_addresses(peer) if (address, False) not in failures
-            )
+            addresses = self._address_book.get_addresses(peer)
+            planned = [(address, False) for address in addresses]
+            dialable = (address for address in addresses if parse_dialable_untrusted(address, peer))
+            planned += [(address, True) for address in dialable if proxy.can_dial(peer, address)] if proxy else []
             dials = [
                 DialReport(address, is_nearby(address), attempt.reason, is_proxied)
                 for (address, is_proxied), attempt in failures.items()
             ]
-            dials += [DialReport(address, is_nearby(address)) for address in untried]
+            dials += [
+                DialReport(address, is_nearby(address), is_proxied=is_proxied)
+                for address, is_proxied in planned
+                if (address, is_proxied) not in failures
+            ]
             dials.sort(key=lambda dial: CIRCUIT in dial.address)
             unreached.append(UnreachedReport(peer, tuple(dials)))
         return tuple(unreached)

@@ -29,12 +29,11 @@ class ProxyDialer:
         self._swarm = swarm
         self._is_wanted = is_wanted
 
-    def can_dial(self, peer: PeerId, address: Multiaddr) -> bool:
+    def can_dial(self, peer: PeerId, address: str) -> bool:
         """Return whether to try the proxy. A private address would name another machine there than it does here."""
-        text = str(address)
-        if CIRCUIT in text or not is_public(text) or not self._is_wanted(peer):
+        if CIRCUIT in address or not is_public(address) or not self._is_wanted(peer):
             return False
-        _, host, _, port, *_ = split_multiaddr(text)
+        _, host, _, port, *_ = split_multiaddr(address)
         return self._proxy.applies_to(host, int(port))
 
     async def dial(self, address: Multiaddr, peer: ID) -> object:
