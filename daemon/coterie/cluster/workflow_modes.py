@@ -21,6 +21,11 @@ UNDO: Final = "undo"
 """The subject of the topic that records what a move changes, before it does."""
 UNFINISHED_PREFIX: Final = "unfinished/"
 """Followed by a file name, the key of an undo note that exists while its pull requests await their runs."""
+SWITCHED: Final = "workflows-switched"
+"""The subject of the topic with the Lamport time of the last run that was unfinished when a workflow changed sides.
+
+It outlives the repository's record, because the runs do.
+"""
 OTHERS: Final = "*"
 """The key for the workflows that have none of their own."""
 
@@ -39,8 +44,12 @@ def get_mode(modes: Mapping[str, str], path: str) -> Mode:
     return cast(Mode, mode) if mode in get_args(Mode) else "off"
 
 
+def _runs_here(modes: Mapping[str, str], path: str) -> bool:
+    return get_mode(modes, path) in ("run", "moved")
+
+
 def require_running_here(peer: Peer, run: Run) -> None:
-    """Raise NotAllowed if a run's workflow has since been left to the forge, which may have deployed a newer commit.
+    """Raise NotAllowed if the forge has had a run's workflow since the run began, and so may have deployed meanwhile.
 
     A pull request's run is exempt, because a branch rule may wait for its result.
     """
@@ -48,10 +57,17 @@ def require_running_here(peer: Peer, run: Run) -> None:
     origin, provenance = original.origin, peer.replica.coterie.repositories.get_provenance(original)
     if origin is None or provenance is None or not provenance.is_fetched or origin.event.startswith("pull_request"):
         return
-    if get_mode(read_modes(peer, provenance.repository_id), origin.file[1]) in ("off", "shadow"):
+    file = get_file_name(origin.file[1])
+    if not _runs_here(read_modes(peer, provenance.repository_id), file):
         raise NotAllowed(
-            f"{get_file_name(origin.file[1])} no longer runs here, so this run could replace a newer deployment",
+            f"{file} no longer runs here, so this run could replace a newer deployment",
             "reject or cancel the run, and deploy from the forge",
+        )
+    switched = read_notes(peer, build_topic(provenance.repository_id, SWITCHED)).get(file, "")
+    if run.submission is not None and switched.isdecimal() and run.submission.header.lamport <= int(switched):
+        raise NotAllowed(
+            f"{file} was left to the forge after this run began, so the run could repeat or replace a deployment",
+            "reject or cancel the run; to deploy its commit anyway, rerun it",
         )
 
 
@@ -81,6 +97,14 @@ def require_support(peer: Peer) -> None:
 
 async def write_modes(peer: Peer, repository_id: str, modes: Mapping[str, str]) -> None:
     """Change the modes of some workflows. An empty mode removes the key. Raise UserError on failure."""
+    before, switched = read_modes(peer, repository_id), dict[str, int]()
+    after = {**before, **modes}
+    for run in peer.replica.runs.unfinished:
+        if run.origin is not None and run.submission is not None and run.origin.repository_id == repository_id:
+            file = get_file_name(run.origin.file[1])
+            if _runs_here(before, file) != _runs_here(after, file):
+                switched[file] = max(switched.get(file, 0), run.submission.header.lamport)
+    await update_notes(peer, build_topic(repository_id, SWITCHED), {file: str(at) for file, at in switched.items()})
     await update_notes(peer, build_topic(repository_id, MODES), modes)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.approvals import decide_approvals
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -68,7 +69,8 @@ async def test_a_moved_workflow_names_a_called_job_after_its_caller(world: World
     assert states["Checks / Unit"] == "success"
 
 
-async def test_a_run_that_reaches_its_approval_after_an_undo_cannot_deploy(world: World, tmp_path) -> None:
+async def test_a_run_that_reaches_its_approval_after_an_undo_cannot_deploy(world: World, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
     harness, node, runs = world.harness, world.harness.node, world.harness.replica.runs
     text = f"""
 on: [push, pull_request]
@@ -88,7 +90,14 @@ jobs:
     await wait_until(harness, lambda: all(map(runs.get_pending_approvals, by_event.values())))
     with pytest.raises(NotAllowed, match=r"deploy\.yml no longer runs here"):
         await decide_approvals(harness.peer, by_event["push"], None, False, "")
+    world.github.state.push("acme/app", {"a": "2"})  # the forge deploys it
+    await migrate(world, "move", "deploy.yml")
+    with pytest.raises(NotAllowed, match=r"deploy\.yml was left to the forge after this run began"):
+        await decide_approvals(harness.peer, by_event["push"], None, False, "")
     await decide_approvals(harness.peer, by_event["push"], None, True, "")
     await node.wait_for_status(by_event["push"].id, "failure")
+    rerun = runs.get((await node.service.rerun(by_event["push"].id, RerunRequest())).run)
+    await wait_until(harness, lambda: bool(runs.get_pending_approvals(rerun)))
+    await decide_approvals(harness.peer, rerun, None, False, "")
     await decide_approvals(harness.peer, by_event["pull_request"], None, False, "")  # its check may be required
     await node.wait_for_status(by_event["pull_request"].id, "success")
