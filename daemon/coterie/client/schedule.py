@@ -13,15 +13,6 @@ if TYPE_CHECKING:
     from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
 CRON_FIELDS: Final = ("minute", "hour", "day of month", "month", "day of week")
-CRON_ALIASES: Final = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-}
 CRON_EXAMPLE: Final = "'0 3 * * *' runs daily at 03:00"
 
 
@@ -86,6 +77,8 @@ def _parse_strings(argument: str, value: object, expected: str) -> tuple[str, ..
 
 def _normalize_cron(cron: str) -> list[str]:
     """Split an expression into fields, and translate crontab(5) forms that GitHub's syntax lacks."""
+    from coterie_protocols.scheduling.cron import CRON_ALIASES
+
     fields = CRON_ALIASES.get(cron.strip().lower(), cron).split()
     if len(fields) == len(CRON_FIELDS):
         fields[-1] = ",".join(map(_replace_weekday_seven, fields[-1].split(",")))

@@ -1,7 +1,7 @@
 """Computes the times of cron schedules in a time zone, following GitHub's rules.
 
 An expression has five fields. The names JAN-DEC and SUN-SAT are allowed, weekdays are 0-6, and ranges must ascend.
-`@daily`, `L`, `#` and `?` are not supported.
+`L`, `#` and `?` are not supported.
 
 When daylight saving time starts, a time in the skipped hour is due at the transition. When it ends, a time in the
 repeated hour is due once. Schedules without a fixed hour (`*/5 * * * *`) are unaffected.
@@ -24,6 +24,16 @@ GITHUB_MINUTES_MIN: Final = 5
 """GitHub's minimum interval between scheduled runs. Coterie does not enforce it."""
 FORMAT_PROBLEM: Final = "Invalid cron expression. Expected format: '* * * * *' (minute hour day month weekday)"
 ZONE_PROBLEM: Final = "Invalid time zone '{}'. Expected an IANA name such as 'Europe/London'"
+CRON_ALIASES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+"""The descriptors of crontab(5), which Gitea accepts. Older members know only five fields, so callers expand them."""
 
 _MONTH_NAMES: Final = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
 _DAY_NAMES: Final = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")

@@ -67,6 +67,7 @@ def _read_trigger(diagnostics: Diagnostics, event: str, node: Node) -> Trigger:
 
 def _read_schedule(diagnostics: Diagnostics, rules: Sequence[Mapping[str, Node]]) -> Trigger:
     from coterie_protocols.scheduling.cron import (  # imported lazily: time zones are slow to load
+        CRON_ALIASES,
         GITHUB_MINUTES_MIN,
         UTC_ZONE,
         check_schedule,
@@ -76,6 +77,9 @@ def _read_schedule(diagnostics: Diagnostics, rules: Sequence[Mapping[str, Node]]
     schedules: list[tuple[str, str]] = []
     for rule in rules:
         cron, zone = read_literal(rule["cron"]), read_literal(rule["timezone"]) if "timezone" in rule else UTC_ZONE
+        if fields := CRON_ALIASES.get(cron):
+            diagnostics.warning(rule["cron"], f"GitHub rejects {cron}. Here, `github.event.schedule` is '{fields}'")
+            cron = fields
         if problem := check_schedule(cron, zone):
             diagnostics.error(rule["cron"], problem)
         elif is_too_frequent(cron):

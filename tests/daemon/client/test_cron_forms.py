@@ -4,6 +4,7 @@ import pytest
 
 from coterie.client.schedule import parse_schedule
 from coterie_protocols.scheduling.cron import check_schedule
+from coterie_protocols.workflow.plan import read_workflow
 
 
 @pytest.mark.parametrize(
@@ -15,3 +16,10 @@ def test_own_schedules_accept_crontab_forms(typed, cron):
 
 def test_invalid_workflow_schedule_names_the_field():
     assert "The hour field has the invalid value '25'" in check_schedule("0 25 * * *")
+
+
+def test_a_workflow_can_use_giteas_descriptors():
+    text = "on: {schedule: [{cron: '@weekly'}]}\njobs: {a: {runs-on: any, steps: [{run: date}]}}"
+    workflow, diagnostics, _ = read_workflow("ci.yml", text)
+    assert workflow.triggers[0].schedules == (("0 0 * * 0", "UTC"),)
+    assert ["GitHub rejects @weekly" in problem.message for problem in diagnostics.problems] == [True]
