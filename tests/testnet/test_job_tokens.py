@@ -248,6 +248,21 @@ async def test_a_jobs_commit_closes_only_the_issues_of_its_repository(tmp_path, 
 
 
 @pytest.mark.needs_tool("gitea")
+async def test_a_job_changes_a_releases_asset_through_githubs_route(tmp_path, gitea):
+    gitea.request("POST", "/orgs/acme/repos", {"name": "shipped", "auto_init": True})
+    releases = "/repos/acme/shipped/releases"
+    async with open_gitea_job(gitea, tmp_path, "acme/shipped", {"contents": "write"}) as job:
+        release = (await job.call_api("POST", releases, {"tag_name": "v1", "draft": True})).json()["id"]
+        first, second = [
+            (await job.call_api("POST", f"{releases}/{release}/assets?name={name}", [1])).json()["id"] for name in "ab"
+        ]
+        renamed = await job.call_api("PATCH", f"{releases}/assets/{second}", {"name": "c"})
+        deleted = [(await job.call_api("DELETE", f"{releases}/assets/{first}")).status_code for _ in range(2)]
+    assert (renamed.is_success, deleted) == (True, [204, 404])
+    assert [asset["name"] for asset in gitea.request("GET", f"{releases}/{release}/assets")] == ["c"]
+
+
+@pytest.mark.needs_tool("gitea")
 async def test_a_job_gets_another_repositorys_large_file_only_by_uploading_it(tmp_path, gitea):
     content, attributes = b"SECRET" * 1_000_000, "*.bin filter=lfs -text\n"
     item = {"oid": hashlib.sha256(content).hexdigest(), "size": len(content)}

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
+from itertools import chain
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -33,6 +34,7 @@ _WHOLE_ANSWER: Final = {"accept-encoding": "identity", "range": ""}
 """The headers that request an answer which the relay can parse."""
 BASE_SEGMENTS_MAX: Final = 8
 _MERGE: Final = re.compile(r"/pulls/\d+/merge")
+_ASSET: Final = re.compile(r"/releases/assets/(\d+)")
 _ASSIGNEES: Final = re.compile(r"/issues/\d+/assignees")
 
 
@@ -57,6 +59,8 @@ class ApiRelay:
         if route.level == "read":
             await answers.require_visible_parent(path)
             await authorize_issue_read(self.rules, path)
+        elif grant.host is not None and grant.host.kind != "github" and (asset := _ASSET.fullmatch(path)):
+            path = await self._locate_asset(int(asset[1]))
         # A write to an issue is authorized by its item, and its answer may be a comment or a list of labels.
         kind: RouteKind = "plain" if route.kind == "issue" and route.level == "write" else route.kind
         return await answers.apply(kind, await self._send(request, route, url, path))
@@ -134,6 +138,20 @@ class ApiRelay:
         if route.level == "write" and path.startswith("/releases"):
             deny_to_dependabot(self.rules.grant, "write releases")
         return route
+
+    async def _locate_asset(self, asset_id: int) -> str:
+        """Return Gitea's path of a release's asset, which also names the release."""
+        paths = await self.rules.create_api().list_all(
+            f"/repos/{self.rules.grant.repository.full_name}/releases",
+            lambda release: [
+                f"/releases/{release['id']:d}/assets/{asset_id}"
+                for asset in release["assets"] or ()
+                if asset["id"] == asset_id
+            ],
+        )
+        if (path := next(chain.from_iterable(paths), None)) is None:
+            raise RelayError("Not Found", 404)
+        return path
 
     async def _change_assignees(self, method: str, path: str, fields: Fields) -> Response:
         """Add or remove assignees as GitHub's route does. Gitea can only replace the whole list."""
