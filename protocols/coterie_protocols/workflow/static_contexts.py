@@ -3,6 +3,7 @@
 Source: docs.github.com, "Webhook events and payloads". Fields that only GitHub's web interface needs are omitted.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -92,10 +93,13 @@ def build_repository_payload(git: RunMetadata) -> dict[str, Json]:
     """Build the `repository` object of a payload from a submission's git metadata."""
     full_name = git.repository
     owner, _, name = full_name.rpartition("/")
+    account: dict[str, Json] = {"login": owner, "name": owner}
+    if re.fullmatch("[0-9]{1,18}", git.repository_owner_id):
+        account["id"] = int(git.repository_owner_id)
     return {
         "name": name,
         "full_name": full_name,
-        "owner": {"login": owner, "name": owner},
+        "owner": account,
         "default_branch": git.default_branch or git.ref_name,
         "html_url": build_repository_url(git),
         "clone_url": f"{build_repository_url(git)}.git",

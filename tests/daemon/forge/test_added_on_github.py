@@ -654,3 +654,16 @@ async def test_comments_on_old_pull_requests_do_not_hide_a_new_closed_one(
     open_pull_request(github, {"b": "2"})["state"] = "closed"
     await harness.poll()
     assert {plan.payload["number"] for plan in harness.list_plans()} == {2}
+
+
+async def test_a_workflow_run_has_the_id_of_the_owner(harness: RepositoryHarness, github: FakeForge) -> None:
+    follower = f"on: {{workflow_run: {{workflows: [CI], types: [requested]}}}}\n{JOBS}"
+    github.state.push("acme/app", {CI: f"name: CI\non: push\n{JOBS}", f"{WORKFLOWS_DIR}/after.yml": follower})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    github.state.push("acme/app", {"a": "2"})
+    await harness.poll()
+    await wait_until(harness, lambda: len(harness.list_plans()) == 2)
+    plans = {plan.event: plan for plan in harness.list_plans()}
+    owner_id = plans["push"].payload["repository"]["owner"]["id"]
+    assert plans["workflow_run"].git.repository_owner_id == str(owner_id)
+    assert plans["workflow_run"].payload["repository"]["owner"]["id"] == owner_id

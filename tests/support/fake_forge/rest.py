@@ -10,6 +10,7 @@ from support.fake_forge.graphql_api import handle_graphql
 from support.fake_forge.state import Repo, compute_oid, format_rfc3339
 
 WORKFLOWS = ".github/workflows"
+OWNER_ID = 500
 
 
 def with_repo(route: Callable[[RouteCall, Repo], Reply]) -> Route:
@@ -33,7 +34,7 @@ def with_repo(route: Callable[[RouteCall, Repo], Reply]) -> Route:
 
 def serialize_repo(call: RouteCall, repo: Repo, schema: str = "minimal-repository") -> dict[str, Any]:
     kind = "User" if repo.owner.lower() in call.forge.state.users else "Organization"
-    owner = call.forge.description.fill_required("simple-user", {"login": repo.owner, "type": kind})
+    owner = call.forge.description.fill_required("simple-user", {"login": repo.owner, "type": kind, "id": OWNER_ID})
     payload = {
         "id": repo.id,
         "name": repo.name,

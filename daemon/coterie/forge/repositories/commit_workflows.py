@@ -235,23 +235,28 @@ class CommitWorkflows:
     async def register(self, commit: str) -> tuple[set[str], dict[str, str]]:
         """Register the workflows in the default branch's head `commit`, and unregister those that it no longer has.
 
-        Return the registered names, and the errors by path. Raise one of TRANSIENT_ERRORS on a temporary failure.
+        Return the registered names, and the errors by path. Raise ApiError if the forge fails, and one of
+        TRANSIENT_ERRORS on another temporary failure.
         """
         author = get_string_at(await read_commit(self.git, commit), "author", "name")
         event = RepositoryEvent("", "", self.subscription.default_ref, commit, author, {})
         registry, is_shared = self.starter.registry, self.repository.is_shared
         files, names, errors = await self.read_files(commit), set[str](), dict[str, str]()
+        owner_id = ""
         for path, current_text in files.items():
             name = self.qualify_name(path)
             text = await self._find_valid_version(path, commit) if self.is_enabled(path, current_text) else None
             triggers = () if text is None else _parse(path, text)
             if text is None or isinstance(triggers, UserError) or {item.event for item in triggers} <= COMMIT_EVENTS:
                 continue
+            if not names:  # the runs of schedules and of `workflow_run` do not ask the forge for the owner's ID
+                owner_id = _get_id((await self.subscription.describe()).get("owner"))
             names.add(name)
+            request = self.build_request(path, {**files, path: text}, event)
             try:
                 await registry.ensure_registered(
                     name,
-                    self.build_request(path, {**files, path: text}, event),
+                    replace(request, git=request.git | RunMetadata(repository_owner_id=owner_id).drop_empty()),
                     await self._archive_commit(commit, event.ref),
                     shared=is_shared,
                     provenance=self.build_provenance(event),
