@@ -66,6 +66,11 @@ class RepositoryAction:
         return f"{self.owner}/{self.name}"
 
     @property
+    def version(self) -> str:
+        """The repository and the ref, without the path."""
+        return f"{self.location.lower()}@{self.ref}"
+
+    @property
     def key(self) -> str:
         """The version-independent identity of the action: `owner/name[/path]` in lower case."""
         return f"{self.repository}/{self.path}".rstrip("/").lower()
@@ -102,7 +107,7 @@ def iter_action_names(uses: str | None) -> Iterator[str]:
     """
     match read_reference(uses or ""):
         case RepositoryAction() as action:
-            yield f"{action.location.lower()}@{action.ref}"
+            yield action.version
         case ImageAction() as image:
             yield str(image)
         case _:

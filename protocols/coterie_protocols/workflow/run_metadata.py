@@ -131,6 +131,8 @@ class RunMetadata(_StringMap):
     """A workflow of the commit that can download the artifacts of other runs."""
     pushing_jobs: str = _entry()
     """In a shadow run, the keys of the jobs that appear to push, separated by spaces."""
+    called_commits: str = _entry()
+    """The commits of the called workflows from other repositories, as `OWNER/NAME@REF=COMMIT` separated by spaces."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
 
@@ -152,6 +154,14 @@ class RunMetadata(_StringMap):
             return self._replace(_PROVENANCE_KEY, None)
         text = json.dumps(provenance_to_value(provenance), sort_keys=True, separators=(",", ":"))
         return self._replace(_PROVENANCE_KEY, text)
+
+    def with_called_commits(self, commits: Mapping[str, str]) -> Self:
+        return self._replace("called_commits", " ".join(map("=".join, sorted(commits.items()))) or None)
+
+    def get_called_commit(self, version: str) -> str:
+        """Return the commit of a called workflow's `OWNER/NAME@REF`, or an empty string."""
+        pairs = (item.rpartition("=") for item in self.called_commits.split())
+        return next((commit for name, _, commit in pairs if name == version), "")
 
     def without_fetch(self) -> Self:
         """Return the metadata of a run that has the files of this one, but not the authority of a fetched commit."""

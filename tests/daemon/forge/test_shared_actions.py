@@ -1,14 +1,18 @@
 """Private actions and reusable workflows that their owner has shared on GitHub."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from coterie.forge.hosts import parse_host
 from coterie.runner.actions.action_sources import ActionNotFound, ActionSources
+from coterie.runner.jobs.contexts import build_job_context
 from coterie_protocols.workflow.action_reference import read_reference
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.server import serve_forge
+from support.fake_forge.state import ForgeState
 from support.relay_harness import TOKEN, open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
@@ -72,3 +76,24 @@ async def test_a_push_calls_a_shared_workflow_once_the_forge_has_answered(tmp_pa
         plan.plan.file: [name for name in plan.files if name.startswith("acme/")] for plan in harness.list_plans()
     }
     assert list(called.values()) == [[f"acme/tools/{WORKFLOWS_DIR}/build.yml@main"], []]
+    caller = harness.list_plans()[0]
+    file = f"acme/tools/{WORKFLOWS_DIR}/build.yml@main"
+    inner = replace(caller, plan=replace(caller.plan, file=file), git=caller.git | RunMetadata(workflow_ref="outer"))
+    context = build_job_context(Mock(submission=inner), "success")
+    assert (context["workflow_ref"], context["workflow_sha"]) == (file, github.state.repos["acme/tools"].commit)
+
+
+async def test_on_an_enterprise_server_a_shared_workflow_wins_over_its_public_namesake(tmp_path, github):
+    public, path = ForgeState(git_root=tmp_path / "public"), f"{WORKFLOWS_DIR}/build.yml"
+    for name in ("acme/tools", "acme/open"):
+        public.push(name, {path: f"# public\n{FILES[path]}"})
+    github.state.push("acme/app", {"README": ""}, private=True)
+    harness = RepositoryHarness(tmp_path, github.get_environment())
+    harness.registry.submitter.sources = ActionSources(url=f"file://{public.git_root}", cache=tmp_path / "cache")
+    async with harness.start():
+        await harness.service.add(f"{github.url}/acme/app", "", "", None)
+        jobs = ", ".join(f"{name}: {{uses: acme/{name}/{path}@main}}" for name in ("tools", "open"))
+        github.state.push("acme/app", {f"{WORKFLOWS_DIR}/ci.yml": f"on: push\njobs: {{{jobs}}}"})
+        await harness.poll()
+    [plan] = harness.list_plans()
+    assert ["# public" in plan.files[f"acme/{name}/{path}@main"] for name in ("tools", "open")] == [False, True]

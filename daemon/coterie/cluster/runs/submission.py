@@ -162,14 +162,15 @@ class Submitter:
     ) -> SubmitRequest:
         """Add all called reusable workflows to the request, including remote ones. May raise UserError."""
         if WORKFLOWS_DIR not in request.text and not request.files:
-            return replace(request, files={})
+            return replace(request, files={}, git=request.git.with_called_commits({}))
         self._work_dir.mkdir(parents=True, exist_ok=True)
         authority = derive_authority(request.event, request.payload, request.git)
         sources = self.sources if authority.is_trusted else self.sources.for_untrusted()
-        sources = replace(sources, find_shared=find_shared if authority.reads_shared_actions else None)
+        sources = sources.with_shared(find_shared if authority.reads_shared_actions else None, request.git)
+        sources = replace(sources, commits=(commits := dict[str, str]()))
         with tempfile.TemporaryDirectory(dir=self._work_dir) as staging_dir:
             files = await load_called_workflows(request.text, request.files.get, sources, Path(staging_dir), log.info)
-        return replace(request, files=files)
+        return replace(request, files=files, git=request.git.with_called_commits(commits))
 
     @property
     def values_revision(self) -> int:

@@ -33,6 +33,8 @@ from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.workflow.action_reference import RepositoryAction
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.static_contexts import SERVER_URL
 
 QUERY_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0
@@ -125,7 +127,17 @@ class ActionSources:
     is_trusted: bool = True
     has_withheld: bool = False
     find_shared: RemoteFinder | None = None
+    local_owner: str = ""
+    """An owner whose shared repositories take precedence, because its name at `url` may be someone else's."""
     trace: JobTrace | None = field(default=None, compare=False)
+    commits: dict[str, str] | None = field(default=None, compare=False)
+    """If set, receives the commit of each downloaded `RepositoryAction.version`."""
+
+    def with_shared(self, find_shared: RemoteFinder | None, run: RunMetadata) -> "ActionSources":
+        """Return the sources for a run that can use what `find_shared` provides."""
+        is_elsewhere = run.host_type == "github" and run.server_url not in (SERVER_URL, self.url.rstrip("/"))
+        owner = run.repository.partition("/")[0].lower() if is_elsewhere else ""
+        return replace(self, find_shared=find_shared, local_owner=owner)
 
     def for_untrusted(self) -> "ActionSources":
         """Return the sources for a job that may read only what is public."""
@@ -137,10 +149,9 @@ class ActionSources:
 
     def find_override(self, action: RepositoryAction) -> Path | None:
         """Return the directory that overrides the action's repository, if any."""
-        key = f"{action.location.lower()}@{action.ref}"
         for name, directory in self.overrides.items():
             repository, _, ref = re.sub("^https?://", "", name).removeprefix("github.com/").partition("@")
-            if f"{repository.lower()}@{ref}" == key:
+            if f"{repository.lower()}@{ref}" == action.version:
                 return directory
         return None
 
@@ -178,6 +189,8 @@ class ActionSources:
             await trio.to_thread.run_sync(_copy, override, dest)
             return
         commit = await self._resolve_commit(action, write)
+        if self.commits is not None:
+            self.commits[action.version] = commit.id
         if self.trace is not None and action.ref != commit.id:
             self.trace.record_input(f"action {action}", commit.id)
         write(f"Download action repository '{action.repository}@{action.ref}' (SHA:{commit.id})")
@@ -209,14 +222,19 @@ class ActionSources:
                 f"fetching actions is disabled. {self._format_hint(action)}"
             )
         cache_dir = self.cache / _get_owner_dir(action).lower() / action.name.lower()
+        is_local = action.owner.lower() == self.local_owner
+        if is_local and (commit := await self._fetch_if_shared(action, cache_dir)):
+            return commit
         try:
             return await self._fetch_cached(action, cache_dir, write)
         except _AccessDenied:
-            remote = None if action.host or self.find_shared is None else await self.find_shared(action.repository)
-            shared_dir = cache_dir.with_name(f"{cache_dir.name}@shared")
-            if remote is None or (commit := await _fetch_shared(remote, action, shared_dir)) is None:
+            if is_local or (commit := await self._fetch_if_shared(action, cache_dir)) is None:
                 raise
             return commit
+
+    async def _fetch_if_shared(self, action: RepositoryAction, cache_dir: Path) -> _Commit | None:
+        remote = None if action.host or self.find_shared is None else await self.find_shared(action.repository)
+        return await _fetch_shared(remote, action, cache_dir.with_name(f"{cache_dir.name}@shared")) if remote else None
 
     def find_mirror(self, owner: str, name: str) -> Path | None:
         """Return the Git directory of a mirrored repository, if any. `owner` and `name` may be untrusted input."""

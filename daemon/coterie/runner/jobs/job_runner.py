@@ -373,9 +373,8 @@ class JobRunner:
             ):
                 for port in confinement.loopback_ports:
                     await _open_port(processes, port)
-                actions.sources = replace(
-                    actions.sources, find_shared=gateway.find_shared if gateway else None, trace=trace
-                )
+                sources = actions.sources.with_shared(gateway.find_shared if gateway else None, config.submission.git)
+                actions.sources = replace(sources, trace=trace)
                 tools = JobResources(
                     processes=processes,
                     containers=containers,
