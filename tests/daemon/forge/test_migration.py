@@ -21,6 +21,7 @@ from coterie.forge.app_key import read_app_key
 from coterie.forge.migration import handover
 from coterie.forge.migration.service import MigrationService
 from coterie.forge.reporting.commit_runs import find_commit
+from coterie.forge.reporting.reports import SUMMARIZED_JOBS_MIN
 from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.tokens import build_token_url
@@ -259,6 +260,19 @@ async def test_a_moved_workflow_reports_the_required_name_and_blocks_no_pull_req
     world.repo.pulls[1]["state"] = "closed"
     await world.migrate("undo")
     assert world.repo.rules[0]["parameters"] == required
+
+
+async def test_a_required_name_survives_when_a_moved_matrix_grows(world: World) -> None:
+    await world.migrate("move", "ci.yml")
+    versions = [f"3.{minor}" for minor in range(SUMMARIZED_JOBS_MIN)]
+    grown = WORKFLOWS["ci.yml"].replace("['3.12']", str(versions))
+    open_pull_request(world.github, {f"{WORKFLOWS_DIR}/ci.yml": grown})
+    await world.harness.poll()
+    replica = world.harness.replica
+    [run] = [run for run in replica.runs.all if run.origin.event == "pull_request"]
+    commit = find_commit(run, replica.runs, replica.coterie.repositories)
+    names = {report.context for report in compute_wanted(commit, replica, world.harness.node.service).reports}
+    assert names == {CHECK, "upload", "last", *(f"Unit tests ({version})" for version in versions)}
 
 
 async def test_the_runs_of_all_moved_workflows_and_events_share_a_name(world: World) -> None:
