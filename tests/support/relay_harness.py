@@ -114,7 +114,9 @@ async def open_relayed_job(
     )
     git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
-    base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}
+    # Actions such as create-pull-request run `git config --global`, which needs a file that it can replace.
+    home = {"HOME": str(workspace.home), "GIT_CONFIG_GLOBAL": str(workspace.home / ".gitconfig")}
+    base_env = {"PATH": os.environ["PATH"], "TOKEN": TOKEN, **ENVIRON, **home, **(env or {})}
     config = JobConfig(JobAttempt("run", "job", 1, "claim"), submission, workspace, "test", base_env)
     async with httpx.AsyncClient(trust_env=False, verify=False, transport=transport) as http:
         quota = JobQuota()
