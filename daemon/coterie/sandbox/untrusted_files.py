@@ -104,30 +104,24 @@ def move_directory_into(source: Path, top: Path, names: Sequence[str]) -> bool:
     Raise NotADirectoryError if `top` or a parent under it is a symlink, and FileNotFoundError if `top` is missing. The
     parents of `top` are trusted, because steps cannot modify them. Both paths must be on the same file system.
     """
-    parent_fd = os.open(top, _DIRECTORY_FLAGS)
-    try:
-        for name in names[:-1]:
-            with suppress(FileExistsError):
-                os.mkdir(name, dir_fd=parent_fd)
-            child_fd = os.open(name, _DIRECTORY_FLAGS, dir_fd=parent_fd)
-            os.close(parent_fd)
-            parent_fd = child_fd
+    with open_directory(top, names[:-1], creates=True) as parent_fd:
         try:
             os.rename(source, names[-1], dst_dir_fd=parent_fd)
         except OSError:
             os.stat(names[-1], dir_fd=parent_fd, follow_symlinks=False)
             return False
         return True
-    finally:
-        os.close(parent_fd)
 
 
 @contextmanager
-def open_directory(top: Path, names: Sequence[str]) -> Generator[int]:
+def open_directory(top: Path, names: Sequence[str], *, creates: bool = False) -> Generator[int]:
     """Yield a descriptor for the directory `top`/`names`. Raise OSError if `top` or one of `names` is a symlink."""
     descriptor = os.open(top, _DIRECTORY_FLAGS)
     try:
         for name in names:
+            if creates:
+                with suppress(FileExistsError):
+                    os.mkdir(name, dir_fd=descriptor)
             descriptor, parent = os.open(name, _DIRECTORY_FLAGS, dir_fd=descriptor), descriptor
             os.close(parent)
         yield descriptor

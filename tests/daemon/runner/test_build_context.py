@@ -24,3 +24,27 @@ def test_copies_the_files_that_it_may_not_link_up_to_a_limit(tmp_path: Path, mon
     monkeypatch.setattr(builds, "COPIED_BYTES_MAX", 15)
     with pytest.raises(JobStepFailed, match=r"cannot copy the action's .*exceed"):
         builds.prepare_context(action / "Dockerfile", tmp_path / "job", tmp_path / "second")
+
+
+def test_a_link_that_becomes_a_directory_leads_no_file_out_of_the_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    action, outside, add_entry = tmp_path / "job/action", tmp_path / "outside", builds._add_entry
+    (action / "kept").mkdir(parents=True)
+    outside.mkdir()
+    for name in ("Dockerfile", "kept/file"):
+        (action / name).write_text("FROM scratch")
+    (action / "swapped").symlink_to(outside)
+
+    def add_and_swap(dir_fd: int, name: str, dest: Path, bytes_max: int) -> int:
+        size = add_entry(dir_fd, name, dest, bytes_max)
+        if name == "swapped":  # as a step's background process can
+            (action / name).unlink()
+            (action / name).mkdir()
+            (action / name / "planted").touch()
+        return size
+
+    monkeypatch.setattr(builds, "_add_entry", add_and_swap)
+    builds.prepare_context(action / "Dockerfile", tmp_path / "job", copy := tmp_path / "copy")
+    assert not list(outside.iterdir())
+    assert (copy / "kept/file").exists()

@@ -1,5 +1,6 @@
 """Tests the rules for container options: resource limits, and options that would escape the sandbox."""
 
+import os
 from dataclasses import replace
 from pathlib import Path
 
@@ -137,3 +138,25 @@ def test_finds_the_error_line_in_engine_output() -> None:
     reason = "Error response from daemon: Bind for 127.0.0.1:80 failed: port is already allocated"
     assert find_error_line([reason, "Error: failed to start containers: 66cb82e08098"]) == reason
     assert not find_error_line([])
+
+
+def test_a_volume_is_not_created_through_a_link_that_appears_after_the_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    root, outside, realpath = tmp_path / "job", tmp_path / "outside", os.path.realpath
+    root.mkdir()
+    outside.mkdir()
+    rules = replace(make_rules(), workspace=Workspace(root))
+    rules.resolve_volume(f"{root}/plain/new:/data")
+    assert (root / "plain/new").is_dir()
+
+    def resolve_and_swap(path: str, *, strict: bool = False) -> str:
+        resolved = realpath(path, strict=strict)
+        if resolved == f"{root}/swapped/new":  # as a service container can
+            (root / "swapped").symlink_to(outside)
+        return resolved
+
+    monkeypatch.setattr("coterie.runner.containers.rules.os.path.realpath", resolve_and_swap)
+    with pytest.raises(JobStepFailed, match="cannot create"):
+        rules.resolve_volume(f"{root}/swapped/new:/data")
+    assert not list(outside.iterdir())

@@ -169,8 +169,14 @@ def _copy_context(source: Path, root: Path, dest: Path) -> None:
                     remaining -= _add_entry(dir_fd, name, dest / path / name, remaining)
                 except OSError as error:
                     raise JobStepFailed(f"cannot copy the action's {Path(path, name)}: {error.strerror}") from None
+            # A step can replace a symlink with a directory after the link was copied, and the walk would then enter it.
+            directories[:] = (name for name in directories if _is_real_directory(dest / path / name))
     finally:
         os.close(source_fd)
+
+
+def _is_real_directory(path: Path) -> bool:
+    return not path.is_symlink() and path.is_dir()
 
 
 def _add_entry(dir_fd: int, name: str, dest: Path, bytes_max: int) -> int:

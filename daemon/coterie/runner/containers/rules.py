@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from pathlib import Path
 from typing import Final
 
 from coterie.runner.containers.docker_client import find_daemon_variables
@@ -19,6 +20,7 @@ from coterie.runner.containers.job_engine import JobEngine
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
+from coterie.sandbox.untrusted_files import open_directory
 from coterie.sandbox.workspace import Workspace
 
 _ALLOWED_FLAGS: Final = frozenset(
@@ -103,8 +105,12 @@ class ContainerRules:
         if not source.startswith(("/", ".", "~")):
             return text if isinstance(self.engine, JobEngine) else f"{self.owner}-{source}:{target}"
         directory, job_root = os.path.normpath(self.workspace.to_host(source)), os.path.realpath(self.workspace.root)
-        if os.path.realpath(directory).startswith(job_root + "/"):
-            os.makedirs(directory, exist_ok=True)  # as Docker does
+        if (resolved := os.path.realpath(directory)).startswith(job_root + "/"):
+            try:  # Docker creates it too. A container that is already running may add symlinks meanwhile.
+                with open_directory(Path(job_root), Path(resolved).relative_to(job_root).parts, creates=True):
+                    pass
+            except OSError as error:
+                raise JobStepFailed(f"cannot create the directory of volume '{text}': {error.strerror}") from None
         elif self._is_restricted:
             raise JobStepFailed(
                 f"volume '{text}' is not allowed because jobs are isolated ({self.level}) and can mount only "
