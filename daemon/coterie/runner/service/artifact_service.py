@@ -30,6 +30,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 
 ZIP: Final = "application/zip"
+FILE_NAME_CHARS_MAX: Final = 255
 
 
 class ArtifactService:
@@ -142,6 +143,7 @@ def _build_download(file: Path, name: str) -> ServedDownload:
         part = FilePart(file, 0, os.path.getsize(file))
         return ServedDownload(part, {"content-type": ZIP, "content-disposition": disposition})
     name, start, length = single
+    name = name[:FILE_NAME_CHARS_MAX]  # the job can forge the archive, and each URL keeps the name in memory
     return ServedDownload(
         FilePart(file, start, length), {"content-disposition": f"attachment; filename*=UTF-8''{quote(name)}"}
     )

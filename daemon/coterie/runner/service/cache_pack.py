@@ -85,7 +85,7 @@ def read_pack_untrusted(path: Path, scope: str) -> dict[Cache, FilePart]:
         try:
             index: Any = json.loads(file.read(length))
             entries = [_parse_entry(path, scope, end - length, *fields) for fields in index[:ENTRIES_MAX]]
-        except (ValueError, TypeError, RecursionError) as error:
+        except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise BadMessage(f"the cache pack has an invalid index: {error}") from None
     return dict(entries)
 

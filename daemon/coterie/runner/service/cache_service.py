@@ -9,17 +9,19 @@ import re
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
 import trio
 
 from coterie.ports.tasks import ArtifactStore
-from coterie.runner.caches import KEYS_MAX, find_matching_caches, is_cache_available
+from coterie.runner.caches import KEY_CHARS_MAX, KEYS_MAX, find_matching_caches, is_cache_available
 from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.service.cache_pack import PACKS_MAX, SMALL_BYTES_MAX, VERSION, Pack, copy_part, read_pack_untrusted
 from coterie.runner.service.http import FilePart, HttpRequest, Response, ToolkitHttpError, build_json_response
-from coterie.runner.service.storage import ServedDownload, Storage
+from coterie.runner.service.storage import URLS_MAX, ServedDownload, Storage
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
@@ -59,7 +61,7 @@ class CacheService:
         self._scopes = scopes
         self._is_secret = is_secret
         self._uploads: dict[_Key, str] = {}
-        self._numbers: dict[int, _Key] = {}
+        self._numbers, self._next_numbers = BoundedCache[int, _Key](URLS_MAX), count(1)
         self._pack = pack
         self._pack_lock = trio.Lock()
         self._large_count = 0
@@ -101,7 +103,9 @@ class CacheService:
 
     async def get_cache_entry_download_url(self, request: dict[str, Any]) -> dict[str, Any]:
         """Return the download URL of the best matching cache."""
-        keys = [str(request.get("key", "")), *map(str, request.get("restore_keys", ()))]
+        if not isinstance(restore_keys := request.get("restore_keys") or [], list):
+            raise ToolkitHttpError(400, "invalid_argument", "restore_keys must be a list")
+        keys = [str(request.get("key", "")), *map(str, restore_keys)]
         match = await self._find(keys, str(request.get("version", "")))
         if match is None:
             return {"ok": False}
@@ -135,8 +139,8 @@ class CacheService:
 
     async def _reserve_numbered(self, key: _Key) -> Response:
         await self._reserve(key)
-        number = len(self._numbers) + 1
-        self._numbers[number] = key
+        number = next(self._next_numbers)
+        self._numbers.put(number, key)
         return build_json_response({"cacheId": number}, 201)
 
     def _get_reserved_key(self, number: str) -> _Key:
@@ -148,6 +152,7 @@ class CacheService:
     # -- both -----------------------------------------------------------------------------------------------------
 
     async def _reserve(self, key: _Key) -> str:
+        _check_lengths(*key)
         if self._is_secret(key[0]):
             raise ToolkitHttpError(
                 400, "invalid_argument", "the cache key contains a secret; use a hash of the secret instead"
@@ -184,6 +189,7 @@ class CacheService:
         """Return the best matching cache and its download URL. An exact match of the primary key always wins."""
         if len(keys) > KEYS_MAX:
             raise ToolkitHttpError(400, "invalid_argument", f"Keys are limited to a maximum of {KEYS_MAX}.")
+        _check_lengths(*keys, version)
         caches = tuple(self._store.list_caches())
         match = await self._find_first_match(keys, version, caches)
         if match is not None and match[0].key == keys[0]:
@@ -228,6 +234,11 @@ class CacheService:
     def _build_cache(self, key: _Key) -> Cache:
         """Build the metadata of a new cache. Its blob is filled in later."""
         return Cache(key[0], key[1], self._scopes[0], Cid(""), 0)
+
+
+def _check_lengths(*texts: str) -> None:
+    if any(len(text) > KEY_CHARS_MAX for text in texts):
+        raise ToolkitHttpError(400, "invalid_argument", f"keys and versions are limited to {KEY_CHARS_MAX} characters")
 
 
 def _parse_key(request: dict[str, Any]) -> _Key:
