@@ -270,11 +270,15 @@ async def test_shown_directories_keep_their_tokens_and_data_private(
         *("brew/Homebrew/Library/Taps/me/tap/.git/config", "brew/etc/homebrew/brew.env", "python/.condarc"),
     )
     data = ("brew/var/postgresql/base", "opt/node/mirrors/me/private/HEAD")
+    data += ("pnpm/store/v10/files/a", "bun/install/cache/private/a")
     visible = ("opt/conda/envs/app/bin/a", "opt/node/v20/bin/b", "kit/c", "brew/var/homebrew/d", "python/e")
+    visible += ("pnpm/global/f", "bun/install/global/g")
     files = dict.fromkeys((*tokens, *data), "https://me:s3cr3t@example.org\n") | dict.fromkeys(visible, "visible\n")
     write_files(tmp_path, files)
     monkeypatch.setattr(toolchains, "_OPT_DIR", f"{tmp_path}/opt")
-    monkeypatch.setattr(toolchains, "_TOOLCHAINS", (replace(toolchains._TOOLCHAINS[-1], root=f"{tmp_path}/brew"),))
+    roots = {"homebrew": "brew", "pnpm": "pnpm", "bun": "bun"}
+    moved = [replace(it, root=f"{tmp_path}/{roots[it.name]}") for it in toolchains._TOOLCHAINS if it.name in roots]
+    monkeypatch.setattr(toolchains, "_TOOLCHAINS", moved)
     runtime = (*list_runtime_paths(), f"{tmp_path}/python")
     for module in ("strict", "token_files"):
         monkeypatch.setattr(f"coterie.sandbox.isolation.{module}.list_runtime_paths", lambda: runtime)

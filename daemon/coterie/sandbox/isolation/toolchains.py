@@ -66,6 +66,8 @@ _TOOLCHAINS: Final = (
     Toolchain("homebrew", "/home/linuxbrew/.linuxbrew", bin_dir="/home/linuxbrew/.linuxbrew/bin"),
 )
 _PARTIALLY_EXPOSED: Final = frozenset({".dotnet"})
+_DATA_DIRS: Final = {"homebrew": "var/*", "pnpm": "store", "bun": "install/cache"}
+"""The owner's data in toolchains: the databases of servers, and the packages of all projects, even private ones."""
 _OPT_DIR: Final = "/opt"
 _ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 
@@ -152,9 +154,9 @@ def find_package_dir(path: str) -> str:
 
 
 def list_toolchain_data(homes: Iterable[str]) -> list[str]:
-    """Return the directories in which the servers that Homebrew has installed keep their databases and logs."""
-    roots = (root for toolchain, root in find_toolchains(homes) if toolchain.name == "homebrew")
-    return [path for root in roots for path in glob(f"{escape(root)}/var/*") if not path.endswith("/homebrew")]
+    """Return the directories inside toolchains that hold the owner's data."""
+    patterns = (f"{escape(root)}/{_DATA_DIRS[it.name]}" for it, root in find_toolchains(homes) if it.name in _DATA_DIRS)
+    return [path for pattern in patterns for path in glob(pattern) if not path.endswith("/var/homebrew")]
 
 
 def remove_coterie_venv(path: str, prefix: str, base_prefix: str) -> str:
