@@ -32,7 +32,7 @@ from coterie.forge.relay.git_protocol import (
 )
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
-from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.ref_rules import RefRules, require_writable_ref
 from coterie.forge.relay.side_effects import announce_tags, reject_emptying_push, reject_release_changes
 from coterie.forge.relay.upstream import Upstream
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
@@ -129,6 +129,8 @@ class GitRelay:
                 raise RelayError(TOO_MANY_UPDATES)
             if push.has_capability("push-options"):  # on Gitea, they can change the repository's settings
                 raise RelayError("the job's token cannot send push options")
+            for update in push.updates:  # the checks below put the names into URLs
+                require_writable_ref(update.ref)
             await reject_release_changes(self.rules, push.updates)
             async with self.rules.open_copy() as copy:
                 if any(update.new for update in push.updates):

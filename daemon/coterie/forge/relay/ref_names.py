@@ -2,6 +2,7 @@
 
 import re
 from typing import Final
+from urllib.parse import unquote
 
 from coterie.forge.relay.grant import RelayError
 from coterie_protocols.formats.commit_ids import COMMIT_ID
@@ -19,8 +20,9 @@ _AMBIGUOUS: Final = re.compile(
 
 
 def is_valid_ref(ref: str) -> bool:
-    """Return whether git accepts a ref's name."""
-    return not _MALFORMED.search(ref) and len(ref.encode()) <= NAME_BYTES_MAX
+    """Return whether git accepts a ref's name, and it has no dot segment even if a proxy decodes a URL twice."""
+    has_dot_segment = not {".", ".."}.isdisjoint(re.split(r"[/\\]", unquote(ref)))
+    return not has_dot_segment and not _MALFORMED.search(ref) and len(ref.encode()) <= NAME_BYTES_MAX
 
 
 def is_plain_name(name: str) -> bool:

@@ -30,6 +30,11 @@ _SHADOWING: Final = (f"{BRANCH}refs/", f"{TAG}refs/")
 log = structlog.get_logger(__name__)
 
 
+def require_writable_ref(ref: str) -> None:
+    if not ref.startswith(_WRITABLE) or not is_valid_ref(ref):
+        raise RelayError("the job's token can change only branches, tags and notes")
+
+
 @dataclass(frozen=True, slots=True)
 class RefRules:
     """Checks one job's changes. Temporary files go in `staging_dir`. Methods raise RelayError to deny a change."""
@@ -118,8 +123,7 @@ class RefRules:
 
         `kinds` is the result of `Quarantine.classify`, and empty for one ordinary commit.
         """
-        if not update.ref.startswith(_WRITABLE) or not is_valid_ref(update.ref):
-            raise RelayError("the job's token can change only branches, tags and notes")
+        require_writable_ref(update.ref)
         if update.new and update.ref.startswith(_SHADOWING):
             raise RelayError(
                 "the job's token cannot push a branch or tag whose name starts with refs/, because it could receive "
