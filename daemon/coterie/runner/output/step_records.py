@@ -103,8 +103,9 @@ def format_location(annotation: Annotation) -> str:
 class StepOutput:
     """The output of one step. `write` logs a line with secrets masked. `summary` is the step's Markdown summary."""
 
-    def __init__(self, write: Callable[[str], None]) -> None:
+    def __init__(self, write: Callable[[str], None], mask: Callable[[str], str] = str) -> None:
         self._write = write
+        self._mask = mask
         self.annotations = Annotations()
         self.summary = ""
         self.tail = OutputTail()
@@ -116,10 +117,10 @@ class StepOutput:
 
     def annotate(self, annotation: Annotation, line: str | None = None) -> None:
         """Store and log an annotation, unless its message is empty. `line` is the original output line, if any."""
-        if annotation.message.strip():
-            self.annotations.add(annotation)
-        elif not annotation.message:
+        if not annotation.message:
             return
+        if annotation.message.strip() and self.annotations.has_capacity(annotation.level):
+            self.annotations.add(mask_annotation(annotation, self._mask))  # a truncated secret could not be masked
         if line is None:
             line = (
                 "".join(f"{part}: " for part in (format_location(annotation), annotation.title) if part)

@@ -62,8 +62,8 @@ class JobEvaluator:
         """Evaluate the inputs and secrets of a call, and plan the called workflow. Raise UserError on failure."""
         call = job.call
         assert call is not None
+        config = self._build_config(workflow, job, id_)
         try:
-            config = self._build_config(workflow, job, id_)
             contexts = _build_call_contexts(config, job)
             submission = plan_call(workflow.submission, job, evaluate_call_arguments(call, contexts))
             values = workflow.values
@@ -73,7 +73,7 @@ class JobEvaluator:
                     {name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()}
                 )
         except ExpressionError as error:
-            raise UserError(f"{call.uses}: {error}") from None
+            raise UserError(config.masker.mask(f"{call.uses}: {error}")) from None
         return WorkflowInstance(submission, values, (workflow, job), id_ + CALL_SEPARATOR)
 
     def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:

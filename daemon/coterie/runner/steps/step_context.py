@@ -57,7 +57,7 @@ class StepContext:
         self.has_started = False
         self.effects = StepEffects()
         self.top_level_id = scope.path[0] if scope.path else use.step.id
-        self.output = StepOutput(self.write)
+        self.output = StepOutput(self.write, job.masker.mask)
         self.step_env: dict[str, str] = {}
         self.github: dict[str, Json] = {**scope.github, "api_url": job.api_url}
         if not scope.path:
