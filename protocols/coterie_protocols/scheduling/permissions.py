@@ -29,9 +29,12 @@ class RunPermissions:
         self._registrations = registrations
 
     def get_owners(self, header: Header, op: Submit, authority: Authority) -> tuple[PeerId, ...]:
-        """Return the submitter of a run and, if different, the member that had registered its workflow at that time."""
+        """Return the submitter of a run and, if different, the member that had registered its workflow at that time.
+
+        Any submitter can register the name of a repository's workflow, so that gives no right to a poller's runs.
+        """
         registrar = None
-        if op.trigger_key is not None:
+        if op.trigger_key is not None and op.forge_order is None:
             registrar = self._registrations.get_registrar(op.trigger_key.workflow, header.lamport, authority)
         return (header.author,) if registrar in (None, header.author) else (header.author, registrar)
 

@@ -8,6 +8,7 @@ otherwise the peer that claims the task writes them.
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from itertools import pairwise
+from typing import Final
 
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.membership.authority import Authority
@@ -16,8 +17,12 @@ from coterie_protocols.scheduling.approval import KEPT_EXPANSION, get_gate, is_f
 from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import TaskResult
+
+SUBMITTER_ATTEMPT_MAX: Final = 10_000
+"""The greatest attempt number that counts unless a poller wrote it. The highest attempt of a run is reported."""
 
 
 def select_tasks_to_rerun(previous: Run, rerun: Rerun, authority: Authority) -> set[str]:
@@ -108,8 +113,14 @@ def get_next_attempt(run: Run, state: State) -> int:
     """Return the attempt number of the next rerun, considering all reruns of the same original run."""
     original = get_original_run(run, state)
     reruns = (other for other in state.runs if other.origin is not None and other.origin.rerun is not None)
-    return 1 + max(
-        (get_run_attempt(other) for other in reruns if get_original_run(other, state) is original), default=1
+    attempts = (other for other in reruns if get_original_run(other, state) is original)
+    return 1 + max((get_run_attempt(other) for other in attempts if _has_valid_attempt(other, state)), default=1)
+
+
+def _has_valid_attempt(run: Run, state: State) -> bool:
+    """A submitter could otherwise take the last number, and so prevent all later reruns."""
+    return get_run_attempt(run) <= SUBMITTER_ATTEMPT_MAX or (
+        run.submission is not None and is_authorized_poller(run.submission.header, state.authority)
     )
 
 
@@ -144,21 +155,39 @@ def is_faithful_rerun(run: Run, state: State) -> bool:
     headers = (attempt.submission.header for attempt in attempts[:-1] if attempt.submission)
     if all(is_authorized_poller(header, state.authority) for header in headers):
         return True  # this spares loading the tasks of finished runs
-    names, deployments = set[tuple[str, str]](), set[str]()
+    names, deployments, firsts = set[tuple[str, str]](), set[str](), set[str | None]([None])
     for previous, attempt in pairwise(reversed(attempts)):
         assert previous.submission is not None, "the chain has only submitted runs"
         assert attempt.submission is not None, "the chain has only submitted runs"
         # A rerun can drop these, so they accumulate. Release 0.3.0 always drops the names.
         names.update((task.id, task.name) for task in previous.submission.op.tasks)
         deployments.update(spec.id for spec in previous.specs.values() if spec.environment or spec.protected)
+        firsts.add(get_first_run(previous))
         op = attempt.submission.op
         if op.rerun is not None and not is_authorized_poller(attempt.submission.header, state.authority):
             is_renamed = not names.issuperset((task.id, task.name) for task in op.tasks if task.name)
             if is_renamed or _describe_work(op) != _describe_work(previous.submission.op):
                 return False
-            if not deployments.isdisjoint(select_tasks_to_rerun(previous, op.rerun, state.authority)):
+            if op.rerun.first not in firsts or not _has_valid_attempt(attempt, state):
+                return False
+            if _repeats_deployment(attempt, previous, op.rerun, deployments, state.authority):
                 return False
     return True
+
+
+def _repeats_deployment(run: Run, previous: Run, rerun: Rerun, deployments: set[str], authority: Authority) -> bool:
+    """Besides the tasks that it selects, a rerun executes those that had no result yet. Their logs then differ."""
+    if not previous.has_ended(authority) or not deployments.isdisjoint(
+        select_tasks_to_rerun(previous, rerun, authority)
+    ):
+        return True
+
+    def get_log(attempt: Run, task: str) -> str | None:
+        done = attempt.get_task_state(task, authority).done if task in attempt.specs else None
+        return None if done is None else done.op.log
+
+    tasks = (spec.id for spec in run.specs.values() if spec.id in deployments or spec.environment or spec.protected)
+    return any(get_log(run, task) not in (None, get_log(previous, task)) for task in tasks)
 
 
 def _describe_work(op: Submit) -> tuple[object, ...]:

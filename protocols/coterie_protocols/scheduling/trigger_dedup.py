@@ -5,7 +5,8 @@ beats an unfinished one, so that completed work is not repeated. Ties go to the 
 remaining tasks of the other runs are cancelled.
 
 Quorum decisions come first: a run with a granted task wins, and a final run keeps the role with which it was sealed.
-Among the runs that name transitions, only the voters choose (see `chains`).
+Among the runs that name transitions, only the voters choose (see `chains`). Any submitter can name a trigger
+key, so a poller's run that names transitions competes only with the runs of other pollers.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,6 +17,7 @@ from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import EVENT_LOST
 from coterie_protocols.scheduling.chains import TransitionState
+from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.run import Run
 
 
@@ -78,7 +80,9 @@ class TriggerDeduplicator:
         ):
             return set()
         authorized = [item for item in competitors if item.is_valid(authority) and item not in lost]
-        winner = min(authorized, key=lambda competitor: _get_precedence(competitor, authority), default=None)
+        by_pollers = [item for item in authorized if _is_by_poller(item, authority)]
+        contenders = by_pollers if any(map(_has_forge_order, by_pollers)) else authorized
+        winner = min(contenders, key=lambda competitor: _get_precedence(competitor, authority), default=None)
         is_late = winner is not None and _is_late(winner, horizon) and not winner.is_complete(authority)
         duplicate_reason = EVENT_LOST if winner is None else f"run {winner.id} was started for the same trigger"
         changed: set[RunId] = set()
@@ -92,12 +96,16 @@ class TriggerDeduplicator:
             elif is_late:
                 reason = "its trigger is older than the retained history"
             else:
-                is_left_to_voters = _has_forge_order(competitor) and _has_forge_order(winner)
+                is_left_to_voters = competitor in contenders and all(map(_has_forge_order, (competitor, winner)))
                 reason = "" if competitor is winner or is_left_to_voters else duplicate_reason
             if competitor.invalidation != reason:
                 competitor.invalidation = reason
                 changed.add(competitor.id)
         return changed
+
+
+def _is_by_poller(run: Run, authority: Authority) -> bool:
+    return run.submission is not None and is_authorized_poller(run.submission.header, authority)
 
 
 def _has_forge_order(run: Run) -> bool:

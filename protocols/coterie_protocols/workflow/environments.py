@@ -26,7 +26,6 @@ from coterie_protocols.workflow.run_options import will_run
 from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 from coterie_protocols.workflow.task_specs import format_environment
-from coterie_protocols.workflow.trigger_filters import get_string_at
 
 
 def restrict_environments(submission: Submission, authority: JobAuthority) -> Submission:
@@ -71,20 +70,16 @@ def is_self_review(
 ) -> bool:
     """Return whether an approver started a run, or may have because the forge did not say who pushed."""
     if isinstance(approver, Person):
-        is_actor = approver.id == submission.git.actor_id or approver.login.lower() in _list_actors(submission)
-        if is_actor or has_unknown_actor(submission):
+        git = submission.git
+        is_actor = approver.id == git.actor_id or approver.login.lower() == git.actor.lower()
+        if is_actor or has_unknown_actor(submission) or is_listed(approver, tuple(map(PeerId, git.upstream_people))):
             return True
     return is_initiator(approver, initiators)
 
 
 def has_unknown_actor(submission: Submission) -> bool:
     """Return whether the forge did not name the person whose event started a run."""
-    return UNKNOWN_USER in _list_actors(submission)
-
-
-def _list_actors(submission: Submission) -> tuple[str, str]:
-    followed = get_string_at(submission.payload, "workflow_run", "triggering_actor", "login")
-    return submission.git.actor.lower(), followed.lower()
+    return submission.git.actor.lower() == UNKNOWN_USER
 
 
 def _build_failing_step(job: PlannedJob) -> Step:

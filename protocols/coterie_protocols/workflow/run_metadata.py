@@ -17,6 +17,7 @@ _UNCONFIRMED_KEY: Final = "unconfirmed_fetch"
 _REPEATED_KEY: Final = "repeated_fetch"
 _SUBMITTERS_KEY: Final = "cache_submitters"
 _RESTRICTED_KEY: Final = "restricted_environments"
+_PEOPLE_KEY: Final = "upstream_people"
 _PAUSE_KEY: Final = "pause_s"
 _PAUSE_CHARS_MAX: Final = 256
 
@@ -205,6 +206,14 @@ class RunMetadata(_StringMap):
 
     def with_restricted_environments(self, names: Iterable[str]) -> Self:
         return self._replace(_RESTRICTED_KEY, "\n".join(sorted(names)) or None)
+
+    @property
+    def upstream_people(self) -> tuple[str, ...]:
+        """The people who dispatched or reran the earlier runs of a `workflow_run` chain, as approvers are written."""
+        return tuple(self._entries.get(_PEOPLE_KEY, "").split())
+
+    def with_upstream_people(self, people: Iterable[str]) -> Self:
+        return self._replace(_PEOPLE_KEY, " ".join(sorted(set(people))) or None)
 
     def with_requester(self, member: str) -> Self:
         return self._replace("requester", member or None)

@@ -10,16 +10,19 @@ from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest, TriggerRequest
 from coterie.cluster.triggers.launcher import WorkflowLauncher, read_registration
 from coterie_protocols.clock.ops import RunId, Submit
+from coterie_protocols.clock.people import Person
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN, format_activity_key
 from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.environments import is_self_review
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
 from daemon.cluster.test_debug_runs import PLAIN
+from daemon.cluster.test_delegation import write_ended
 from daemon.cluster.test_rerun_authority import copy_blobs
 from daemon.cluster.test_shared_values import ADMIN, APP, PUSH, SUBMITTER, WORKER, Member, Team
 from protocols.builders import key
@@ -110,3 +113,25 @@ async def test_a_workflow_run_counts_as_a_job_of_the_member_that_reran_its_cause
     async with team.start(ADMIN) as admin:
         await register(admin, shared=True)
         assert [list_requesters(follow(admin, run)) for run in (pushed, rerun)] == [(), (key(WORKER).peer_id,)]
+
+
+@pytest.mark.parametrize("second", [None, Person("git.example.org", "2", "bob")])
+async def test_everyone_who_reran_a_run_of_a_chain_has_started_the_next_one(
+    team: Team, second: Person | None, autojump_clock: MockClock
+) -> None:
+    ada, cleo = Person("git.example.org", "1", "ada"), Person("git.example.org", "3", "cleo")
+    async with team.start(ADMIN) as admin:
+        for number in (WORKER, SUBMITTER):
+            admin.receive_announcement(number, team.policies[number], VERSION)
+        service, runs = admin.harness.service, admin.harness.peer_harness.replica.runs
+        op = await admin.harness.submitter.build_op(
+            replace(BUILD, text=f"name: build{BUILD.text}"), None, None, FETCHED
+        )
+        await register(admin, shared=True)
+        for person in (ada, second):
+            run = await write_ended(admin, replace(op, trigger_key=None))
+            repeated = await service.rerun_planner.build_op(runs.get(run), RerunRequest())
+            op = follow(admin, await write_ended(admin, replace(repeated, person=person)))
+        plan = decode_submission_untrusted(admin.harness.blobs.read_bytes(op.plan))
+    people = (ada, replace(ada, login="renamed"), second or ada, cleo)
+    assert [is_self_review(person, (), plan) for person in people] == [True, True, True, False]

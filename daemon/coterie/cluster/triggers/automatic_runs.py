@@ -129,5 +129,8 @@ class TriggerLauncher:
 
 
 def _is_ours_to_start(start: StartWorkflow, registration: Registration, replica: Replica) -> bool:
-    is_taken_over = start.event != SCHEDULE and registration.op.shared and registration.header.author != replica.me
+    """A shared registration has no owner, so its run would count as this member's, whoever chose its files."""
+    author = registration.header.author
+    is_pollers_schedule = start.event == SCHEDULE and replica.coterie.repositories.is_poller(author)
+    is_taken_over = registration.op.shared and author != replica.me and not is_pollers_schedule
     return not is_taken_over and is_still_triggered(start, registration, replica.runs.get)

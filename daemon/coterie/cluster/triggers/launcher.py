@@ -17,6 +17,7 @@ from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get_repository_identity
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
+from coterie_protocols.clock.people import Person
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater
@@ -68,6 +69,10 @@ class WorkflowLauncher:
         upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
         repositories = replica.coterie.repositories
         git = git.with_requester(" ".join(list_causers(upstream, replica)) if upstream else "")
+        if upstream is not None and start.plan is not None:
+            initiators = replica.runs.list_all_initiators(upstream)
+            people = (item.to_approver() for item in initiators if isinstance(item, Person))
+            git = git.with_upstream_people((*self._read_plan(start.plan).git.upstream_people, *people))
         if upstream is not None:
             git = git if repositories.is_fetched(upstream) else git.without_fetch()
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
@@ -88,6 +93,11 @@ class WorkflowLauncher:
             return replace(op, forge_order=replica.transitions.locate_run(upstream))
         return place_at_commit(replica, op, request.git.ref, request.git.sha)
 
+    def _read_plan(self, plan: Cid) -> Submission:
+        if self._last_plan is None or self._last_plan[0] != plan:
+            self._last_plan = plan, decode_submission_untrusted(self._blobs.read_bytes(plan))
+        return self._last_plan[1]
+
     def _build_payload(self, start: StartWorkflow, listener: Listener, replica: Replica) -> Mapping[str, Json] | None:
         """Return the event's payload, or None if the event belongs to another repository."""
         if start.event == SCHEDULE or start.plan is None:
@@ -95,9 +105,7 @@ class WorkflowLauncher:
         run = replica.runs.get(RunId(start.subject))
         if run is None or run.submission is None:
             raise NotFound(f"run {start.subject} not found")
-        if self._last_plan is None or self._last_plan[0] != start.plan:
-            self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan))
-        submission, repositories = self._last_plan[1], replica.coterie.repositories
+        submission, repositories = self._read_plan(start.plan), replica.coterie.repositories
         is_fetched = repositories.is_fetched(run)
         is_by_pollers = all(map(repositories.is_poller, list_causers(run, replica)))
         if not may_follow(listener.git, submission.git, is_upstream_fetched=is_fetched, is_by_pollers=is_by_pollers):

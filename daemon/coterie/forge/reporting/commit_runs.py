@@ -45,7 +45,8 @@ def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> 
     key = origin.trigger_key.key.removeprefix(f"{origin.event}/")
     match = re.match(rf"{re.escape(origin.ref)}/({COMMIT_ID})(?:/|$)", key) or re.search(rf"/({COMMIT_ID})(?:/|$)", key)
     provenance = repositories.get_provenance(original)
-    if match is None or (provenance is not None and not provenance.is_fetched):
+    # Older pollers write no provenance.
+    if match is None or not (provenance.is_fetched if provenance else repositories.is_submitted_by_poller(original)):
         return None
     record = repositories.get(provenance.repository_id) if provenance else None
     if record is not None and (record.state or record.host_type in ("git", "directory")):

@@ -185,8 +185,11 @@ class CommitWorkflows:
 
     def _has_run(self, path: str, event: RepositoryEvent) -> bool:
         """Return whether a poller that records no transitions has started a workflow for this event."""
-        run = self.starter.peer.replica.runs.find_by_trigger(self._build_trigger_key(path, event))
-        return run is not None and run.submission is not None and run.submission.op.forge_order is None
+        replica = self.starter.peer.replica
+        run = replica.runs.find_by_trigger(self._build_trigger_key(path, event))
+        if run is None or run.submission is None or run.submission.op.forge_order is not None:
+            return False
+        return replica.coterie.repositories.is_submitted_by_poller(run)
 
     def _build_trigger_key(self, path: str, event: RepositoryEvent) -> TriggerKey:
         """Return the key that makes an event run once even without transitions.

@@ -65,6 +65,10 @@ class RepositoryQueries:
         provenance = self.get_provenance(run)
         return provenance is not None and provenance.is_fetched
 
+    def is_submitted_by_poller(self, run: Run) -> bool:
+        """Return whether a run's submitter was an authorized poller. Any submitter can give its run a trigger key."""
+        return run.submission is not None and is_authorized_poller(run.submission.header, self._state.authority)
+
     def is_poller(self, peer: PeerId) -> bool:
         """Return whether a member's current roles make it an authorized poller."""
         has_role = self._state.authority.has_role
