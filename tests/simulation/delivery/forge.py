@@ -242,12 +242,10 @@ class ModelForge:
                     if (commit := params.get("head_sha")) in self.actions_runs
                     else []
                 }
-            case ["branches" | "rules" | "branch_protections", *_]:
+            case ["branches" | "rules" | "branch_protections" | "teams", *_]:
                 return []
             case ["users", _]:
                 return None
-            case ["users", _]:
-                return BOB
             case _:
                 raise AssertionError(f"the model forge does not serve {path}")
 
