@@ -61,7 +61,7 @@ async def test_runs_are_listed_newest_first_up_to_the_limit(tmp_path: Path) -> N
     assert [view.run for view in views] == [runs[0], runs[2]]
 
 
-def test_runs_without_a_valid_submission_are_not_listed(tmp_path: Path) -> None:
+async def test_runs_without_a_valid_submission_are_not_listed(tmp_path: Path) -> None:
     """Cover a submission by a member without the submit role, and a claim on a run that was never submitted."""
     history = EventBuilder()
     history.join(2, "work")
