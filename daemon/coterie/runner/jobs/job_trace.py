@@ -18,6 +18,7 @@ from coterie_protocols.workflow.model import Json
 
 ARTIFACTS: Final = "artifacts"
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
+LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
 _ENGINE_COMMAND: Final = re.compile(r"(?<![\w./-])(?:docker|podman)(?:-compose)? +[a-z-]")
 _CHECKOUT: Final = "actions/checkout"
@@ -107,7 +108,10 @@ class JobTrace:
         if found is not None:
             self.record_restore(found)
         if self.is_enabled and (found is None or found.key != keys[0]):
-            self.lookups.append(CacheLookup(keys, version, found))
+            if len(self.lookups) < LOOKUPS_MAX:
+                self.lookups.append(CacheLookup(keys, version, found))
+            else:
+                self.block("it looked up too many caches")
 
     def record_artifacts(self, artifacts: Iterable[Artifact]) -> None:
         """Record the artifacts of the run that the job could choose from."""
