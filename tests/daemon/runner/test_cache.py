@@ -150,7 +150,7 @@ def scopes(event: str = "push", payload: dict[str, object] | None = None, **git:
 
 
 def test_a_pull_request_reads_the_caches_of_its_base_and_writes_its_own() -> None:
-    main, pull = "github.com/acme/app@refs/heads/main", "github.com/acme/app@refs/pull/7/merge"
+    main, pull = "github.com/acme/app@refs/heads/main", "github.com/acme/app@refs/pull/7/merge:fork"
     assert scopes() == (main,)
     assert scopes(ref="refs/tags/v1") == ("github.com/acme/app@refs/tags/v1", main)
     head = {"ref": "main", "repo": {"full_name": "eve/app"}}
