@@ -165,6 +165,15 @@ async def test_shared_secrets_are_readable_only_by_workers_and_admins(team: Team
             assert (view.repository, view.value, view.is_shared) == (APP.name, None, True)
 
 
+async def test_an_observer_such_as_a_relay_gets_no_secret(team: Team, autojump_clock: MockClock) -> None:
+    team.history.join(NEWCOMER, "observe")
+    team.policies[NEWCOMER] = ALLOW_ALL
+    async with team.start(ADMIN):
+        await trio.sleep(5)
+    async with team.start(NEWCOMER) as observer:
+        assert observer.decrypt_all() == {"TOKEN": None}
+
+
 async def test_only_an_admin_can_change_shared_values(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(WORKER) as worker:
         with pytest.raises(NotAllowed, match="only an admin"):
