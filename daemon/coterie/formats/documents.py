@@ -364,6 +364,7 @@ class DeploymentDocument(TypedDict):
     approval: str
     is_trial: bool
     is_interrupted: NotRequired[bool]
+    job_name: NotRequired[str]
 
 
 class EnvironmentHistoryDocument(TypedDict):
@@ -464,7 +465,6 @@ class RunRowDocument(TypedDict):
     run_attempt: NotRequired[int]
     is_automatic: NotRequired[bool]
     awaits_approval: NotRequired[bool]
-    shown_jobs: NotRequired[dict[str, int] | None]
     may_cancel: NotRequired[bool]
     commit_url: NotRequired[str]
     pull_request_url: NotRequired[str]
@@ -474,6 +474,7 @@ class RunRowDocument(TypedDict):
     breakage: NotRequired[BreakageDocument | None]
     cancelled_by: NotRequired[str]
     cancelled_at: NotRequired[str | None]
+    shown_jobs: NotRequired[dict[str, int] | None]
     schema: Literal["coterie.run-row/1"]
 
 
