@@ -3,7 +3,12 @@
 import os
 from pathlib import Path
 
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
 from coterie.forge.sync.mirrors import Mirrors
+from coterie_protocols.scheduling.repositories import Repository
 
 DAY_S = 86_400
 
@@ -17,3 +22,21 @@ def test_unused_mirrors_are_pruned(tmp_path: Path) -> None:
     Mirrors(tmp_path).prune_unused(90 * DAY_S)
     assert [path.name for path in (tmp_path / "github.com" / "acme").iterdir()] == ["app.git"]
     Mirrors(tmp_path / "none").prune_unused(90 * DAY_S)
+
+
+async def test_fetches_into_one_mirror_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A migration or a dispatch fetches during a poll. Git fails if another process updates the same ref."""
+    mirrors, may_finish, started = Mirrors(tmp_path), trio.Event(), []
+
+    async def git(*arguments: str, **_: object) -> None:
+        started.append(arguments)
+        await may_finish.wait()
+
+    monkeypatch.setattr("coterie.forge.sync.mirrors.git", git)
+    async with trio.open_nursery() as nursery:
+        for name in ("app", "app", "other"):
+            nursery.start_soon(mirrors.fetch_record, Repository(name, name, "added", "git"), None, None)
+        await wait_all_tasks_blocked()
+        assert len(started) == 2
+        may_finish.set()
+    assert sum("fetch" in arguments for arguments in started) == 3

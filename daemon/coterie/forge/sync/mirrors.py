@@ -3,9 +3,12 @@
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
+from weakref import WeakValueDictionary
+
+import trio
 
 from coterie.forge.hosts import Host
 from coterie.forge.repositories.git import GitReadError, GitRepository
@@ -78,6 +81,8 @@ class Mirrors:
     """The mirrors stored under `directory`."""
 
     directory: Path
+    _locks: WeakValueDictionary[Path, trio.Lock] = field(default_factory=WeakValueDictionary[Path, trio.Lock])
+    """Git fails if another fetch updates the same ref, as that of a migration or a dispatch would during a poll."""
 
     def locate(self, repository: Repository) -> Path:
         """Return the path of a repository's mirror. An added repository keeps it when it is renamed."""
@@ -99,6 +104,12 @@ class Mirrors:
             len(parts) != 2 or not all(_NAME.fullmatch(part) and part.strip(".") for part in parts)
         ):
             raise GitReadError(f"invalid repository name {repository.full_name!r}", "rename the repository")
+        async with self._locks.setdefault(self.locate(repository), trio.Lock()):
+            return await self._update(repository, host, token, refspecs)
+
+    async def _update(
+        self, repository: Repository, host: Host | None, token: Token | None, refspecs: Sequence[str]
+    ) -> GitRepository:
         git_dir = self.locate(repository)
         git_dir_arg, head = f"--git-dir={git_dir}", BRANCH + repository.default_branch
         try:
