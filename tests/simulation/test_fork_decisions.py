@@ -116,8 +116,9 @@ def simulate(scene: Scene, seed: int, approver: str = "a") -> tuple[str, list[st
         with pytest.MonkeyPatch.context() as patch:
             await scene(dispute, patch)
             dispute.heal()
-            decision = await dispute.converge()
+            await dispute.converge()
             await world.swarm.wait_for_quiescence()
+            decision = await dispute.converge()  # the voters may have sealed the other one
         require_none("swarm", iter(dispute.violations))
         results = dispute.list_results()
         reasons = {reason for status, reason in results if status == "failure"}
@@ -208,6 +209,13 @@ def test_a_poller_that_rejects_starts_nothing_for_a_concurrent_approval() -> Non
     """Which decision counts depends on the hash of the request, so the seeds have to cover both."""
     outcomes = (simulate(_heal_at_once, seed, approver="founder") for seed in range(6))
     assert {(decision, *statuses) for decision, statuses in outcomes} == {("rejected",), ("approved", "success")}
+
+
+def test_an_approval_that_counts_runs_although_the_poller_has_seen_the_rejection() -> None:
+    async def poll_before_healing(dispute: Dispute, patch: pytest.MonkeyPatch) -> None:
+        await trio.sleep(5)  # meanwhile, the other two members seal the approval
+
+    assert simulate(poll_before_healing, 0, approver="founder") == ("approved", ["success"])
 
 
 @pytest.mark.parametrize(

@@ -55,6 +55,12 @@ def get_decision(request: Run, runs: RunQueries) -> Decision:
     return "rejected" if runs.has_ended(request) else "pending"
 
 
+def get_decision_to_act_on(request: Run, replica: Replica) -> Decision:
+    """A rejection is pending until it is final, because a concurrent approval may count instead, and needs its runs."""
+    decision = get_decision(request, replica.runs)
+    return "pending" if decision == "rejected" and replica.finality.get_state(request) == "provisional" else decision
+
+
 def find_rejection(run: Run, replica: Replica, blobs: Blobs | None) -> Run | None:
     """Return the rejected request on which a pull request's run or rerun depends. `blobs` must have the run's plan.
 

@@ -11,7 +11,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_approval_workflow
 from coterie.forge.repositories.recorder import ChangeRecorder
-from coterie.peer.fork_requests import Decision, find_request_key, get_decision, list_withdrawn
+from coterie.peer.fork_requests import Decision, find_request_key, get_decision_to_act_on, list_withdrawn
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, APPROVERS_MAX, Gate
@@ -51,7 +51,7 @@ async def request_approval(
             f"the approval of pull request #{event.pull_request} was not requested by an authorized poller",
             "push a new commit to the pull request",
         )
-    return get_decision(run, replica.runs), run
+    return get_decision_to_act_on(run, replica), run
 
 
 async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, head: str) -> Submit:

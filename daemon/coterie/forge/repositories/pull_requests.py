@@ -144,9 +144,10 @@ class PullRequestSync:
             if decision == "pending" and request is not None:
                 self.progress.approvals.add(request.id)
                 what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
-                self.progress.notices[f"pull/{number}"] = (
-                    f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
-                )
+                if not self.workflows.starter.peer.replica.runs.has_ended(request):
+                    self.progress.notices[f"pull/{number}"] = (
+                        f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
+                    )
             if decision != "approved":
                 return [] if decision == "rejected" else None
         elif is_fork and pull_request["state"] != "open":

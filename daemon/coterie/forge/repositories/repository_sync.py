@@ -31,7 +31,7 @@ from coterie.forge.repositories.refs import RefSync
 from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import is_temporary
-from coterie.peer.fork_requests import get_decision
+from coterie.peer.fork_requests import get_decision_to_act_on
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
@@ -124,8 +124,8 @@ class RepositorySync:
 
     def has_decision(self, state: SyncState) -> bool:
         """Return whether someone has approved or rejected a pull request that the last sync left waiting."""
-        runs = self.replica.runs
-        return any(run is None or get_decision(run, runs) != "pending" for run in map(runs.get, state.approvals))
+        requests = map(self.replica.runs.get, state.approvals)
+        return any(run is None or get_decision_to_act_on(run, self.replica) != "pending" for run in requests)
 
     async def sync(
         self,
