@@ -21,7 +21,7 @@ from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.people.comment_commands import CommentCommands
-from coterie.forge.repositories import commit_files, dispatch
+from coterie.forge.repositories import commit_files, dispatch, pushes
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.sync import added_list
@@ -151,6 +151,7 @@ def replace_edges(mirrors: Mapping[str, Mirror], seed: int) -> Generator[None]:
             (Mirrors, "fetch_record", fetch),
             (CommitWorkflows, "_archive_commit", archive),
             (commit_files, "_blob_texts", BoundedCache(max_weight=commit_files.CACHED_CHARS_MAX)),
+            (pushes, "_commit_texts", BoundedCache(max_weight=pushes.CACHED_CHARS_MAX)),
             (trio.to_thread, "run_sync", run_inline),
             (added_list, "write_file_durably", Path.write_bytes),
             (runner, "expand_task", expand_approval),
