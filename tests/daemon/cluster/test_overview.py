@@ -85,8 +85,9 @@ async def test_a_failure_without_an_annotation_shows_its_cause(history: RunHisto
 
 async def test_a_repository_shows_the_time_that_reuse_saved_and_missed(history: RunHistory) -> None:
     facts = RunFacts("github.com/a/b", "refs/heads/main", provenance=replace(FETCHED, tree="1"))
+    start_ms = unix_ms() - 60_000
     for state, has_source, ended_ms in (("off", False, 1000), ("off", True, 5000), ("reused", True, 7000)):
-        run = run_of(history.author.write(1, replace(submit(), facts=facts), time_ms=unix_ms()))
+        run = run_of(history.author.write(1, replace(submit(), facts=facts), time_ms=start_ms + ended_ms))
         result = done(run, history.author.write(2, claim(run)))
         record = ReuseRecord(state, run if has_source else None)
         history.author.write(2, replace(result, started_ms=0, ended_ms=ended_ms, reuse=record))
