@@ -27,7 +27,8 @@ def require_container_engine() -> Engine:
         report_missing_privilege("neither `podman info` nor `docker info` succeeds")
     engine = find_engine("auto")
     if subprocess.run([engine.program, "image", "inspect", IMAGE], capture_output=True).returncode:
-        _import_image(engine)
+        command = [engine.program, "import", "-", IMAGE]
+        subprocess.run(command, input=build_image_archive(), capture_output=True, check=True)
     probe = subprocess.run([engine.program, "run", "--rm", IMAGE, "true"], capture_output=True, timeout=PROBE_S_MAX)
     if probe.returncode:
         report_missing_privilege(f"{engine} cannot run a container: {probe.stderr.decode().strip()}")
@@ -59,7 +60,9 @@ def _is_responding(program: str) -> bool:
     return subprocess.run([program, "info"], capture_output=True, timeout=PROBE_S_MAX).returncode == 0
 
 
-def _import_image(engine: Engine) -> None:
+@cache
+def build_image_archive() -> bytes:
+    """Return the files of IMAGE as a tar archive."""
     busybox = require_tool("busybox")
     if subprocess.run(["ldd", busybox], capture_output=True).returncode == 0:
         report_missing_tool("the test image needs a statically linked busybox (apt install busybox-static)")
@@ -75,4 +78,4 @@ def _import_image(engine: Engine) -> None:
             entry = tarfile.TarInfo(directory)
             entry.type, entry.mode = tarfile.DIRTYPE, 0o777
             tar.addfile(entry)
-    subprocess.run([engine.program, "import", "-", IMAGE], input=archive.getvalue(), capture_output=True, check=True)
+    return archive.getvalue()

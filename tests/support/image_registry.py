@@ -1,5 +1,9 @@
 """A real image registry on the loopback interface."""
 
+import gzip
+import hashlib
+import json
+import platform
 import re
 import subprocess
 import threading
@@ -8,10 +12,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from support.container_engine import require_container_engine
+import httpx
+
+from support.container_engine import build_image_archive
 from support.tools import require_tool
 
 USER, PASSWORD = "ada", "open-sesame"
+UPLOAD_S_MAX = 60.0
+_OCI = "application/vnd.oci.image"
+_CREATED = "2020-01-01T00:00:00Z"
 _PASSWORD_HASH = "$2b$04$obkXcyIcN0zRYtsZ2wYmAuQSiRLzbYUc1d6rx7XCS2JC4GXuK3iSm"
 
 
@@ -22,25 +31,46 @@ class ImageRegistry:
     client_settings: Path
     """A registries.conf that allows plain HTTP for this registry, and makes it stand in for Docker Hub."""
 
-    def push(self, image: str, name: str, variant: str = "") -> str:
-        """Upload a variant of a local image, which the machine's engine does not keep, and return its reference."""
-        require_container_engine()
-        reference = f"{self.address}/{name}:1"
-        container = _run_podman("create", image, "true")
-        id_ = _run_podman("commit", "--quiet", "--change", f"ENV ORIGIN={name}{variant}", container)
-        try:
-            _run_podman("push", "--tls-verify=false", "--creds", f"{USER}:{PASSWORD}", id_, reference)
-        finally:
-            _run_podman("rm", container)
-            _run_podman("rmi", "--no-prune", id_)
-        return reference
+    def push(self, name: str, variant: str = "") -> str:
+        """Upload a variant of the test image and return its reference.
+
+        The machine's engine takes no part: tests in other processes share it, and Podman can remove a layer that
+        a concurrent commit is about to use.
+        """
+        layer = build_image_archive()
+        config = {
+            "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
+            "os": "linux",
+            "config": {"Env": ["PATH=/bin", f"ORIGIN={name}{variant}"]},
+            "rootfs": {"type": "layers", "diff_ids": [_compute_digest(layer)]},
+            "history": [{"created": _CREATED, "created_by": "import"}],
+            "created": _CREATED,
+        }
+        url = f"http://{self.address}/v2/{name}"
+        with httpx.Client(base_url=url, auth=(USER, PASSWORD), trust_env=False, timeout=UPLOAD_S_MAX) as client:
+            manifest = {
+                "schemaVersion": 2,
+                "mediaType": f"{_OCI}.manifest.v1+json",
+                "config": _upload(client, "config.v1+json", json.dumps(config).encode()),
+                "layers": [_upload(client, "layer.v1.tar+gzip", gzip.compress(layer, 1, mtime=0))],
+            }
+            headers = {"Content-Type": manifest["mediaType"]}
+            client.put("manifests/1", content=json.dumps(manifest), headers=headers).raise_for_status()
+        return f"{self.address}/{name}:1"
 
     def count_downloads(self) -> int:
         return len(re.findall(r'"GET /v2/\S+/blobs/', (self.directory / "access.log").read_text()))
 
 
-def _run_podman(*arguments: str) -> str:
-    return subprocess.run(["podman", *arguments], stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+def _compute_digest(content: bytes) -> str:
+    return f"sha256:{hashlib.sha256(content).hexdigest()}"
+
+
+def _upload(client: httpx.Client, kind: str, content: bytes) -> dict[str, object]:
+    """Upload a blob and return its descriptor."""
+    digest, location = _compute_digest(content), client.post("blobs/uploads/").raise_for_status().headers["Location"]
+    client.put(httpx.URL(location).copy_add_param("digest", digest), content=content).raise_for_status()
+    return {"mediaType": f"{_OCI}.{kind}", "digest": digest, "size": len(content)}
 
 
 @contextmanager

@@ -171,7 +171,7 @@ def registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ImageR
 async def test_an_image_is_pulled_once_and_no_job_can_change_it(
     tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    registry.push(IMAGE, "library/public")
+    registry.push("library/public")
     image = "public:1"
     change = f"""
 - uses: docker://{image}
@@ -216,8 +216,8 @@ async def test_a_job_does_not_inherit_the_temporary_store_of_an_earlier_one(tmp_
 async def test_a_job_cannot_supply_the_image_of_another_repository(
     tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    registry.push(IMAGE, "library/database")
-    registry.push(IMAGE, "stranger/database")
+    registry.push("library/database")
+    registry.push("stranger/database")
     harness = make_harness(tmp_path / "runner")
     show = "- {uses: 'docker://%s', with: {args: env}}\n"
     assert (await run(harness, show % "stranger/database:1")).status == "success", harness.log.text
@@ -234,7 +234,7 @@ async def test_a_tag_is_pulled_again_after_a_day(
     harness = make_harness(tmp_path / "runner")
     for variant, delay_ms in (("-old", 0), ("-new", TAG_AGE_MS_MAX)):
         monkeypatch.setattr("coterie.runner.containers.images.unix_ms", lambda delay_ms=delay_ms: unix_ms() + delay_ms)
-        await run(harness, f"- {{uses: 'docker://{registry.push(IMAGE, 'app', variant)}', with: {{args: env}}}}")
+        await run(harness, f"- {{uses: 'docker://{registry.push('app', variant)}', with: {{args: env}}}}")
         assert f"ORIGIN=app{variant}" in harness.log.lines, harness.log.text
 
 
@@ -262,7 +262,7 @@ async def test_an_image_with_credentials_stays_in_its_cache_scope(
     harness = make_harness(tmp_path / "runner")
     with serve_registry(tmp_path / "registry", has_login=True) as registry:
         monkeypatch.setenv("CONTAINERS_REGISTRIES_CONF", str(registry.client_settings))
-        image = registry.push(IMAGE, "private")
+        image = registry.push("private")
         job = f"container: {{image: '{image}', credentials: {{username: {USER}, password: {PASSWORD}}}}}"
         assert (await run(harness, "- run: 'true'", job)).status == "success", harness.log.text
         inspect = f"- run: docker image inspect {image}"

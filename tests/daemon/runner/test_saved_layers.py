@@ -13,7 +13,6 @@ from coterie.runner.containers import layer_extraction, saved_layers
 from coterie.runner.containers.layer_extraction import JobStorage, list_provided
 from coterie.runner.containers.saved_layers import AGE_MS_MAX, SavedLayers
 from coterie.system.wall_clock import unix_ms
-from support.container_engine import IMAGE
 from support.image_registry import serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, make_harness, run, set_git_metadata
 
@@ -36,7 +35,7 @@ async def test_a_later_job_reuses_what_steps_have_pulled_and_built(tmp_path: Pat
     harness = make_harness(tmp_path / "runner")
     (abandoned := tmp_path / "images/removed-by-a-crashed-run").mkdir(parents=True)
     with serve_registry(tmp_path / "registry") as registry:
-        base, downloads = registry.push(IMAGE, "base"), []
+        base, downloads = registry.push("base"), []
         for version in "12":
             assert (await run(harness, BUILD, files=make_files(base, version))).status == "success", harness.log.text
             downloads.append(registry.count_downloads())
@@ -53,7 +52,7 @@ async def test_layers_follow_the_scopes_of_the_cache(tmp_path: Path, monkeypatch
     jobs = [(branch, ""), ({}, "environment: live"), ({}, ""), ({"repository": "me/other"}, "")]
     jobs.append(({**branch, "ref": "refs/heads/new"}, ""))
     with serve_registry(tmp_path / "registry") as registry:
-        files = make_files(registry.push(IMAGE, "base"), "1")
+        files = make_files(registry.push("base"), "1")
         for git, job in jobs:
             set_git_metadata(monkeypatch, **git)
             assert (await run(harness, BUILD, job, files)).status == "success", harness.log.text
