@@ -49,7 +49,7 @@ def probe_containers(settings: RunnerSettings) -> str:
 async def _probe(settings: RunnerSettings, directory: Path) -> str:
     jobs, image = JobRunner(directory / "work", settings), f"localhost/coterie-probe:{uuid4().hex[:12]}"
     engine = await jobs.engines.find()
-    await trio.to_thread.run_sync(_write_image, directory / "image.tar")
+    await trio.to_thread.run_sync(_write_image, directory / "image.tar", image)
     await engine.query("import", str(directory / "image.tar"), image)
     try:
         with trio.move_on_after(PROBE_S_MAX):
@@ -70,7 +70,7 @@ async def _run_job(jobs: JobRunner, workflow: str, directory: Path) -> str:
     return "" if outcome.status == "success" else outcome.reason or outcome.status
 
 
-def _write_image(archive: Path) -> None:
+def _write_image(archive: Path, image: str) -> None:
     """Raise OSError if a program is missing."""
     files: dict[str, str] = {}
     for name in _PROGRAMS:
@@ -78,5 +78,7 @@ def _write_image(archive: Path) -> None:
         listing = subprocess.run(("ldd", program), capture_output=True, text=True, check=False).stdout
         files |= {path: path for path in re.findall(r"(/\S+) \(0x", listing)}
     with tarfile.open(archive, "w", dereference=True) as tar:
+        # Probes must not share a layer: Podman can remove it with one image while it imports another.
+        tar.addfile(tarfile.TarInfo(image.rpartition(":")[2]))
         for path, source in files.items():
             tar.add(source, path.lstrip("/"))
