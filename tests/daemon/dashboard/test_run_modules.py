@@ -371,3 +371,14 @@ FOUND_JOBS = register_script(
 
 def test_the_page_of_a_job_follows_it_through_its_approval(results: list[Any]) -> None:
     assert results[FOUND_JOBS] == ["a (...)", "b (approval gate)", "c", "d (1)", None, None]
+
+
+QUEUED_RUNS = register_script(
+    "components.js",
+    'return argument.map((jobs) => it.getRunStatus({ status: "queued", jobs }));',
+    [{"waiting": 1}, {"waiting": 1, "queued": 1}],
+)
+
+
+def test_a_run_whose_first_job_needs_approval_is_waiting(results: list[Any]) -> None:
+    assert results[QUEUED_RUNS] == ["waiting", "queued"]

@@ -184,12 +184,12 @@ export function buildJobPath(run, job, line = null) {
 }
 
 /**
- * Return a run's display status: a running run is shown as waiting if it has waiting jobs but no running or queued
+ * Return a run's display status: an unfinished run is shown as waiting if it has waiting jobs but no running or queued
  * ones, and a successful run as skipped if all its jobs are. `jobs` holds the job counts by status.
  */
 export const getRunStatus = ({ status, jobs }) => {
   if (status === "success" && jobs.skipped && !jobs.success && !jobs.failure) return "skipped";
-  return status === "running" && !jobs.running && jobs.waiting && !jobs.queued ? "waiting" : status;
+  return ["queued", "running"].includes(status) && !jobs.running && jobs.waiting && !jobs.queued ? "waiting" : status;
 };
 
 /** Return a job's name without the " (...)" suffix that marks an unexpanded matrix. */
