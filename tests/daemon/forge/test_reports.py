@@ -77,7 +77,7 @@ def test_a_pending_status_stays_the_same_until_its_job_ends():
 
 def test_a_job_waiting_for_approval_names_the_command():
     report = report_job(status="waiting", peer=None, started_at=None, environments=("production",))
-    assert report == ("pending", "pending; starts after an approval for production; coterie approve bafybafybafy")
+    assert report == ("pending", "pending; starts after an approval for production; coterie status bafybafybafy")
 
 
 def test_a_long_reason_is_truncated_to_the_github_limit():

@@ -214,7 +214,7 @@ def _describe_job(run: RunView, job: JobView, names: Mapping[str, str]) -> str:
     """Describe a job. The text stays the same until the job ends, because each change costs a write."""
     if job.status not in STATES:
         if job.environments:
-            return _describe(f"pending; starts after an approval for {', '.join(job.environments)}", "approve", run)
+            return _describe(f"pending; starts after an approval for {', '.join(job.environments)}", "status", run)
         return _describe("pending", "status", run)
     location = f" on {names.get(job.peer, job.peer)}" if job.peer else ""
     is_call = any(other is not job and is_part_of(other.id, job) for other in run.jobs)  # it only collects results
