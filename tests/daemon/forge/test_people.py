@@ -199,6 +199,7 @@ async def test_comments_cancel_and_rerun_once(world: World) -> None:
     open_pull_request(world.github, {"b": "1"})
     open_pull_request(world.github, {"b": "2"})
     assert await world.comment("/coterie rerun") == "the runs of the current commit had not finished."
+    assert await world.comment("/coterie retry") == "the commands are `rerun`, `cancel` and `approve COMMIT`."
     assert await world.comment("/coterie cancel", "reader") == "-1"
     assert await world.comment(" /coterie cancel\r\n") == "+1"
     assert await world.comment("/coterie cancel") == "no run is in progress."

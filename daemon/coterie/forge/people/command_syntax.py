@@ -3,7 +3,7 @@
 import re
 from typing import Final, NamedTuple
 
-_COMMAND: Final = re.compile(r"/coterie[ \t]+(?:(rerun|cancel)|(approve)(?:[ \t]+(\S+))?)")
+_COMMAND: Final = re.compile(r"/coterie[ \t]+(?:(approve)[ \t]+(\S+)|([A-Za-z-]{1,20}))")
 
 
 class Command(NamedTuple):
@@ -12,6 +12,6 @@ class Command(NamedTuple):
 
 
 def parse_command(body: str) -> Command | None:
-    """Return the command that is the whole comment, or None."""
+    """Return the command that is the whole comment, or None. Its verb may be unknown, which deserves a reply."""
     match = _COMMAND.fullmatch(body.strip())
-    return Command(match[1] or match[2], match[3] or "") if match else None
+    return Command(match[1] or match[3], match[2] or "") if match else None

@@ -161,8 +161,10 @@ class _Execution:
                 return await self._build_reruns(self._list_attempts(pull, head), head)
             case "cancel":
                 await self._cancel(self._list_attempts(pull, head))
-            case _:
+            case "approve":
                 await self._approve(pull, head)
+            case _:
+                raise _Refused("the commands are `rerun`, `cancel` and `approve COMMIT`")
         return ()
 
     def _list_attempts(self, pull: Document, head: str) -> list[Run]:
