@@ -138,13 +138,17 @@ async def test_an_app_writes_checks_with_annotations_on_their_lines(github, repo
     assert check["output"]["annotations"] == [{**location, "message": "unused import"}]
 
 
-async def test_annotations_are_sent_in_batches(github, repo, app, autojump_clock):
-    annotations = [replace(LINT, line=number) for number in range(1, 121)]
+async def test_only_the_final_write_has_annotations_and_it_has_the_most_severe(github, repo, app, autojump_clock):
+    warnings = [replace(LINT, level="warning", line=number, message="long " * 800) for number in range(1, 120)]
     async with open_accounts(github, app) as context:
-        await send(context, make_report(FAILED, *annotations))
+        await send(context, make_report(replace(JOB, status="running", ended_at=None), *warnings))
+        assert repo.checks[0]["output"]["annotations"] == [], "GitHub appends those of each write"
+        await send(context, make_report(FAILED, *warnings, LINT))
     sent = [call for call in github.requests if "/check-runs" in call.target and call.method != "GET"]
-    assert [call.method for call in sent] == ["POST", "PATCH", "PATCH"]
-    assert len(repo.checks[0]["output"]["annotations"]) == 20
+    assert [call.method for call in sent] == ["POST", "PATCH"]
+    output = repo.checks[0]["output"]
+    assert [item["annotation_level"] for item in output["annotations"]] == ["failure", *["warning"] * 49]
+    assert ("The run page has 70 more" in output["summary"], "truncated" in output["summary"]) == (True, True)
 
 
 async def test_a_step_name_with_an_emoji_is_reported(github, repo, autojump_clock):

@@ -5,7 +5,6 @@ Both read the current state from the forge first, so nothing is sent twice, even
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
 from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
@@ -31,7 +30,7 @@ from coterie_protocols.scheduling.step_records import Annotation
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 CHECK_ANNOTATIONS_MAX: Final = 50
-"""GitHub's limit per request."""
+"""GitHub's limit per request. More annotations would cost more writes."""
 ANNOTATION_TITLE_CHARS_MAX: Final = 255
 BRANCHES_MAX: Final = 20
 """With more protected branches, reading their rules would take too many requests, so any name may be required."""
@@ -190,13 +189,16 @@ class CheckRunSender:
             if not commit_report.may_write(report, shown):
                 continue
             if previous is None or previous.get("status") == "completed":  # GitHub cannot reopen a check run
-                await self._write("POST", f"/repos/{commit.repository}/check-runs", {**body, "head_sha": commit.sha})
+                await self.api.send("POST", f"/repos/{commit.repository}/check-runs", {**body, "head_sha": commit.sha})
             else:
-                await self._write("PATCH", f"/repos/{commit.repository}/check-runs/{previous['id']}", body)
+                await self.api.send("PATCH", f"/repos/{commit.repository}/check-runs/{previous['id']}", body)
 
     async def _build_check_run(self, commit_report: CommitReport, report: JobReport) -> dict[str, Any]:
         run, job, status = report.run, report.job, report.status
         steps = [item for item in await commit_report.fetch_steps(run.run) if job is None or is_part_of(item.id, job)]
+        # GitHub appends the annotations of each write, so only the final one has any.
+        annotations = () if report.state == "pending" else collect_annotations(run, steps)
+        located = [item for item in annotations if item.file and item.line]
         body: dict[str, Any] = {
             "name": report.context,
             "external_id": f"{run.run}/{job.id if job else ''}"[:200],
@@ -204,9 +206,7 @@ class CheckRunSender:
             "output": {
                 "title": await commit_report.describe(report) or status,
                 "summary": format_summary(run, steps, commit_report.commit, self.api.host),
-                "annotations": [
-                    _encode_annotation(item) for item in collect_annotations(steps) if item.file and item.line
-                ],
+                "annotations": [_encode_annotation(item) for item in located[:CHECK_ANNOTATIONS_MAX]],
             },
         }
         if body["status"] == "completed":
@@ -220,19 +220,6 @@ class CheckRunSender:
         if body["status"] == "completed" and subject.ended_at:
             body["completed_at"] = subject.ended_at
         return body
-
-    async def _write(self, method: str, path: str, body: Mapping[str, Any]) -> None:
-        """Write one check run, splitting its annotations across as many requests as needed."""
-        remaining = iter(body["output"]["annotations"])
-        first_body = {
-            **body,
-            "output": {**body["output"], "annotations": list(islice(remaining, CHECK_ANNOTATIONS_MAX))},
-        }
-        with (await self.api.send(method, path, first_body)).read() as written:
-            check_run_path = path if method == "PATCH" else f"{path}/{written['id']}"
-        while batch := list(islice(remaining, CHECK_ANNOTATIONS_MAX)):
-            output = {**body["output"], "annotations": batch}
-            await self.api.send("PATCH", check_run_path, {"output": output})
 
 
 def _summarize_check_run(check_run: Mapping[str, Any]) -> tuple[object, ...]:

@@ -18,9 +18,11 @@ ANNOTATIONS_SHOWN_MAX: Final = 50
 TESTS_SHOWN_MAX: Final = 20
 
 
-def collect_annotations(steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]:
-    """Return the annotations of all steps, errors first."""
-    annotations = (annotation for job in steps for step in job.steps for annotation in step.annotations)
+def collect_annotations(run: RunView, steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]:
+    """Return the annotations of all steps, the most severe first. Within a level, those of cancelled jobs are last."""
+    cancelled = {job.id for job in run.jobs if job.status == "cancelled"}
+    jobs = sorted(steps, key=lambda job: job.id in cancelled)
+    annotations = (annotation for job in jobs for step in job.steps for annotation in step.annotations)
     return tuple(sorted(annotations, key=lambda item: ("error", "warning", "notice").index(item.level)))
 
 
@@ -31,14 +33,13 @@ def format_summary(run: RunView, steps: Sequence[JobStepsView], commit: Commit, 
     failed = [(job.id, test) for job in steps if job.tests for test in job.tests.failures][:TESTS_SHOWN_MAX]
     if tests := "\n".join(f"{job}: {explain_failed_tests(1, test)}" for job, test in failed):
         lines[:0] = [*_format_code_block(tests), ""]
-    cancelled = {job.id for job in run.jobs if job.status == "cancelled"}
-    annotations = collect_annotations(sorted(steps, key=lambda job: job.id in cancelled))
+    annotations = collect_annotations(run, steps)
+    if (omitted := len(annotations) - ANNOTATIONS_SHOWN_MAX) > 0:  # before the list, which may be truncated
+        lines += [f"The {ANNOTATIONS_SHOWN_MAX} most severe annotations follow. The run page has {omitted} more.", ""]
     for annotation in annotations[:ANNOTATIONS_SHOWN_MAX]:
         location = _format_location(annotation, commit, host) if annotation.file else ""
         title = f" {_format_code(annotation.title)}" if annotation.title.strip() else ""
         lines += [f"**{annotation.level}**{location}{title}", "", *_format_code_block(annotation.message), ""]
-    if len(annotations) > ANNOTATIONS_SHOWN_MAX:
-        lines += [f"… and {len(annotations) - ANNOTATIONS_SHOWN_MAX} more annotations", ""]
     lines.append(f"Full log: `coterie logs {run.run[:RUN_CHARS_SHOWN]}`")
     return _truncate("\n".join(lines))
 
