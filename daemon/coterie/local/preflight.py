@@ -1,8 +1,10 @@
 """Predicts what will not work when a workflow runs here: platforms, labels, tools, tokens, events and more."""
 
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, list_unserved
 from coterie.formats.humanize import format_names
@@ -15,11 +17,14 @@ from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_mat
 from coterie.runner.containers.engines import INSTALL_HINT
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
+from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.secret_usage import mentions_token
 from coterie_protocols.workflow.token_permissions import requests_identity
 from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
+
+_CHECK_RUN_ID: Final = re.compile(r"(?<![\w.-])job(?:\.check_run_id(?![\w-])|\['check_run_id'\])", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +125,9 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             yield Obstacle("token", problem, capabilities.identity_fix)
     if capabilities.token_fix and _uses_token(job, steps):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
+    if _uses_check_run_id(job, steps):
+        fix = "identify the job by github.run_id and github.job, or keep the workflow on the forge"
+        yield Obstacle("context", "job.check_run_id is empty", fix)
 
 
 def _get_action(step: Step) -> RepositoryAction | None:
@@ -131,10 +139,19 @@ def _is_skipped(step: ReachableStep, capabilities: Capabilities) -> bool:
     return step.action is not None and find_matching_pattern(capabilities.skipped_actions, step.action) is not None
 
 
-def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
+def _list_templates(job: InspectedJob, steps: Iterable[Step]) -> list[str]:
     texts = (text for step in steps for text in (step.run or "", *step.env.values(), *step.with_.values()))
-    env = (*job.submission.plan.env.values(), *job.planned.env.values())
-    return any(mentions_token(text, job.submission.git.host_type) for text in (*env, *texts))
+    return [*job.submission.plan.env.values(), *job.planned.env.values(), *texts]
+
+
+def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
+    return any(mentions_token(text, job.submission.git.host_type) for text in _list_templates(job, steps))
+
+
+def _uses_check_run_id(job: InspectedJob, steps: Sequence[Step]) -> bool:
+    templates = (*_list_templates(job, steps), *job.planned.outputs.values())
+    expressions = (part.partition(CLOSE)[0] for text in templates for part in text.split(OPEN)[1:])
+    return any(map(_CHECK_RUN_ID.search, (*expressions, *(step.if_ or "" for step in steps))))
 
 
 def _inspect_on_machine(

@@ -288,3 +288,18 @@ def test_a_file_cannot_multiply_the_work(predict: Predict, tmp_path: Path, name:
     started_at = time.process_time()
     assert predict("- uses: ./act\n" + run("make; sh act/run x || :\ndocker ps")) == [NO_ENGINE]
     assert time.process_time() - started_at < 10  # minutes or gigabytes without the limits
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_reported"),
+    [
+        ("- run: echo ${{ job.check_run_id }}", True),
+        ("- {uses: me/it@v1, with: {id: \"${{ format('{0}', JOB['check_run_id']) }}\"}}", True),
+        ("- {run: echo $ID, env: {ID: '${{ job.check_run_id }}'}}", True),
+        ("- {if: job.check_run_id, run: echo}", True),
+        ("- run: echo job.check_run_id ${{ job.status }} ${{ github.event.job.check_run_id }}", False),
+        ("- {if: false, run: 'echo ${{ job.check_run_id }}'}", False),
+    ],
+)
+def test_a_use_of_the_check_run_id_is_reported(predict: Predict, steps: str, is_reported: bool) -> None:
+    assert predict(steps) == ["job.check_run_id is empty"] * is_reported

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-ObstacleKind = Literal["platform", "label", "service", "tool", "token", "sandbox", "event"]
+ObstacleKind = Literal["platform", "label", "service", "tool", "token", "sandbox", "event", "context"]
 
 
 @dataclass(frozen=True, slots=True)
