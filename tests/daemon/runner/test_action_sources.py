@@ -1,6 +1,7 @@
 """Tests action sources: local directories, mirrors, and a cached git URL (file:// in these tests)."""
 
 import os
+import ssl
 import subprocess
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -237,7 +238,7 @@ def test_mirror_lookup_rejects_path_traversal(hub: Path) -> None:
 
 
 @asynccontextmanager
-async def serve_hub(hub: Path, status: dict[str, int]):
+async def serve_hub(hub: Path, status: dict[str, int], tls: ssl.SSLContext | None = None):
     """Serve `me/hello` over HTTP. A request without credentials gets `status["anonymous"]`."""
 
     def respond(request) -> Reply:
@@ -250,7 +251,7 @@ async def serve_hub(hub: Path, status: dict[str, int]):
         prefix, kind = (b"001e# service=git-upload-pack\n0000", "advertisement") if is_discovery else (b"", "result")
         return Reply(200, {"Content-Type": f"application/x-git-upload-pack-{kind}"}, (prefix + output,))
 
-    async with serve_fake_web(respond) as web:
+    async with serve_fake_web(respond, tls) as web:
         yield web
 
 

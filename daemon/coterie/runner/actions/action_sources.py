@@ -62,6 +62,11 @@ _CREDENTIALS_HINT: Final = (
     "Actions settings on GitHub and let the token read its Administration, set action_mirrors, or set "
     "action_credentials: true to use them for trusted jobs"
 )
+_UNTRUSTED_CERTIFICATE: Final = re.compile("certificate (?:verification failed|problem)")
+_CERTIFICATE_HINT: Final = (
+    "If the server has a private certificate authority, add that to this machine's trust store, or name its file in "
+    "Git's http.sslCAInfo or in the daemon's GIT_SSL_CAINFO"
+)
 WITHHELD_HINT: Final = (
     "Jobs from forks and Dependabot cannot use this machine's mirrors, overrides or credentials. If its mirrors and "
     "overrides contain nothing private, set action_mirrors_public: true"
@@ -289,6 +294,8 @@ class ActionSources:
             ActionUnreachable if _NO_NETWORK.search(message) else _AccessDenied if is_denied else ActionNotFound
         )
         hint = f"{_CREDENTIALS_HINT}. " if is_denied and self.is_trusted and not self.uses_credentials else ""
+        if _UNTRUSTED_CERTIFICATE.search(message):
+            hint = f"{_CERTIFICATE_HINT}. "
         return error_class(f"{message}. {hint}{self._format_hint(action)}")
 
     def _format_hint(self, action: RepositoryAction) -> str:
