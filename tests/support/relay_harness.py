@@ -5,6 +5,7 @@ import subprocess
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -17,6 +18,7 @@ from coterie.forge.relay.grant import Grant
 from coterie.forge.relay.job_quota import JobQuota
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
+from coterie.forge.write_budget import WriteBudget
 from coterie.ports.relay import JobToken
 from coterie.runner.jobs.contexts import JobAttempt, JobConfig
 from coterie.runner.service.gateway import Gateway, open_gateway
@@ -99,6 +101,7 @@ async def open_relayed_job(
     transport: httpx.AsyncBaseTransport | None = None,
     env: Mapping[str, str] | None = None,
     record_edit: Callable[[str, str], Awaitable[None]] | None = None,
+    write_budget: WriteBudget | None = None,
 ) -> AsyncGenerator[RelayedJob]:
     """Yield a job of the repository at `url`, which is a path or a URL."""
     workspace = Workspace(directory / "job")
@@ -121,6 +124,8 @@ async def open_relayed_job(
     async with httpx.AsyncClient(trust_env=False, verify=False, transport=transport) as http:
         quota = JobQuota()
         quota.watch(http)
+        authorization = RefRules(grant, http, directory).api_authorization
+        grant = replace(grant, spend_write=partial(quota.spend_write, authorization, write_budget or WriteBudget()))
 
         async def forward(stream: trio.abc.Stream) -> None:
             await RelayConnection(RefRules(grant, http, directory), lambda: job.is_active, quota).serve(stream)

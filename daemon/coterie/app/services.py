@@ -159,8 +159,8 @@ def build_services(
         quotes_output=commenter.may_quote_logs,
     )
     repositories.commands.on_access = reporting.retry_now
-    relay_dir = settings.data_dir / "relay"
-    relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)
+    plans, relay_dir = RunPlanCache(components.blobs), settings.data_dir / "relay"
+    relay = RelayServer(peer, plans, blob_fetcher, repositories.find_access, relay_dir, app, reporting.budgets)
     network.streams.register(RELAY_SERVICE, relay.handle_stream)
     notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
     coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms, partial(find_outages, peer))

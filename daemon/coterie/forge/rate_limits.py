@@ -11,14 +11,13 @@ from email.utils import parsedate_to_datetime
 from math import inf
 from typing import Final
 
+from coterie.forge.write_budget import WriteBudget
 from coterie_protocols.backoff import compute_backoff
 
 MINUTE_POINTS_MAX: Final = 800
 """GitHub allows 900 for REST. A write costs 5 points and any other request costs 1."""
 WRITE_POINTS: Final = 5
 WRITE_INTERVAL_S: Final = 1.0
-HOUR_WRITES_MAX: Final = 450
-"""GitHub allows 500."""
 DEFAULT_WAIT_S: Final = 60.0
 """The wait after a rate limit error that specifies no delay. It doubles with each consecutive error."""
 WAIT_S_MAX: Final = 3600.0
@@ -45,29 +44,28 @@ class RateLimiter:
     rejections: int = 0
     is_unlimited_by_default: bool = False
     """Whether writes are throttled only after the host has reported a limit. Gitea and Forgejo have no limits."""
+    write_budget: WriteBudget = field(default_factory=WriteBudget)
     _spent: deque[tuple[float, int]] = field(default_factory=deque[tuple[float, int]])
-    _writes: deque[float] = field(default_factory=deque[float])
+    _written_at: float = -inf
 
     def compute_wait_s(self, bucket: str, now: float, writes: bool = False) -> float:
         """Return the seconds until a request may be sent, or 0 if it may be sent now."""
         ready = max(self.blocked_until, self._get_refill_time(bucket), self._get_minute_reset_time(now))
-        if writes and self._writes and (self.buckets or not self.is_unlimited_by_default):
-            ready = max(ready, self._writes[-1] + WRITE_INTERVAL_S)
-            ready = max(ready, self._writes[0] + 3600) if len(self._writes) >= HOUR_WRITES_MAX else ready
+        if writes and (self.buckets or not self.is_unlimited_by_default):
+            ready = max(ready, self._written_at + WRITE_INTERVAL_S, self.write_budget.find_own_time(now))
         return max(0.0, round(ready - now, 3))  # the clock may not be able to advance by less than 1 ms
 
     def count_writes_left(self, now: float) -> float:
         """Return how many writes may still be sent without waiting for the hourly limit."""
         if self.is_unlimited_by_default and not self.buckets:
             return inf
-        return HOUR_WRITES_MAX - sum(sent_at > now - 3600 for sent_at in self._writes)
+        return self.write_budget.count_left(now)
 
     def record_request(self, now: float, writes: bool = False) -> None:
         self._spent.append((now, WRITE_POINTS if writes else 1))
         if writes:
-            self._writes.append(now)
-        while self._writes and self._writes[0] <= now - 3600:
-            self._writes.popleft()
+            self._written_at = now
+            self.write_budget.record(now)
 
     def record_response(
         self, bucket: str, status: int, headers: Mapping[str, str], message: str, now: float

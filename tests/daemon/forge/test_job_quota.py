@@ -1,7 +1,19 @@
 """Jobs share the rate limit of the relay's credential with the poller and the reporter."""
 
+from dataclasses import replace
+
+import pytest
+import trio
+
+from coterie.forge.api import http_client
+from coterie.forge.hosts import parse_host
 from coterie.forge.rate_limits import RESERVED_FRACTION
+from coterie.forge.reporting.accounts import ReportingAccounts
+from coterie.forge.reporting.reports import RESERVED_WRITES
+from coterie.forge.tokens import Token
+from coterie.forge.write_budget import WriteBudget, WriteBudgets
 from daemon.forge.test_release_tools import open_job
+from daemon.forge.test_senders import make_report
 from support.fake_forge.forge import make_json_reply
 from support.fake_forge.rest import REPO, serialize_repo
 
@@ -15,6 +27,7 @@ async def test_a_job_leaves_enough_requests_to_poll_and_report(tmp_path):
         answers = [await job.call_api("GET", "/repos/acme/app/releases") for _ in range(5)]
         assert [answer.status_code for answer in answers] == [200, 200, 200, 403, 403]
         assert "for polling and commit statuses" in answers[-1].json()["message"]
+        assert 0 < int(answers[-1].headers["retry-after"]) <= 3600
         assert quota.remaining > RESERVED_FRACTION * quota.limit
         assert (await job.call_api("POST", "/graphql", {"query": "{ __typename }", "variables": {}})).status_code == 200
 
@@ -33,3 +46,39 @@ async def test_a_public_repository_is_described_without_the_anonymous_limit_or_i
         assert (described.get("default_branch"), described.keys() & settings) == ("main", set())
         tool.private = True
         assert "default_branch" not in (await job.call_api("GET", "/repos/other/tool")).json()
+
+
+@pytest.mark.parametrize(("earlier", "age_s", "window_s", "writes_left"), [(58, 0, 60, 429), (388, 600, 3600, 99)])
+async def test_a_job_leaves_enough_writes_for_results(tmp_path, mock_clock, earlier, age_s, window_s, writes_left):
+    budgets, token = WriteBudgets(), Token("token", "the test")
+    budget = budgets.get_for_token("github.com", token.digest)
+    async with open_job(tmp_path, {"a": "1"}, write_budget=budget) as (job, github), http_client() as http:
+        forge, now = github.forge, github.forge.clock()
+        forge.clock, forge.writes["token"] = lambda: now, [now - age_s] * earlier
+        for _ in range(earlier):
+            budget.record(trio.current_time() - age_s, is_job=True)
+        await job.call_api("GET", "/repos/acme/app/releases")
+        for _ in range(81):  # enough to reach the forge's limit
+            answer = await job.call_api("POST", "/repos/acme/app/issues/1/comments", {"body": "hello"})
+            if answer.is_error:
+                break
+        assert (answer.status_code, answer.headers["retry-after"]) == (429, str(window_s - age_s))
+        assert ("secondary rate limit" in answer.json()["message"], len(github.comments)) == (True, 2)
+        host, report = replace(parse_host(forge.url, forge.get_environment()), name="github.com"), make_report()
+        sender = await ReportingAccounts(http, {}, budgets=budgets).get_host_sender(host, report.commit, token)
+        await sender.send(report)
+        assert [status["state"] for status in github.repo.statuses] == ["success"]
+        assert sender.api.writes_left == writes_left
+        assert (await job.call_api("GET", "/repos/acme/app/releases")).status_code == 200
+        upload = job.env["GITHUB_API_URL"].replace("/v3", "/uploads") + "/repos/acme/app/releases/1/assets?name=a"
+        assert (await job.call_url("POST", upload, {})).status_code == 429
+
+
+def test_statuses_alone_cannot_take_all_writes_from_jobs():
+    budget, times = WriteBudget(), []
+    for now in range(450):
+        budget.record(now)
+    for _ in range(41):
+        times.append(budget.find_job_time(1000, RESERVED_WRITES))
+        budget.record(1000, is_job=True)
+    assert times == [1000] * 40 + [3600 + RESERVED_WRITES]

@@ -16,10 +16,12 @@ from coterie.forge.relay import loops
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.job_quota import JobQuota
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.server import RelayServer
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.tokens import Token
+from coterie.forge.write_budget import ASSURED_JOB_WRITES, HOUR_WRITES_MAX, WriteBudgets
 from coterie.runner.plans import RunPlanCache
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.system.wall_clock import unix_ms
@@ -46,7 +48,17 @@ REPOSITORY = Repository("id", "forge.test/acme/app", "added", "github", "acme/ap
 
 
 async def request_token(
-    tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, token="", own=None, **facts
+    tmp_path,
+    provenance=FETCHED,
+    *,
+    asker=2,
+    has_ended=False,
+    is_enabled=True,
+    app=None,
+    token="",
+    own=None,
+    budgets=None,
+    **facts,
 ):
     """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed.
 
@@ -78,7 +90,9 @@ async def request_token(
         return RepositoryAccess(REPOSITORY, f"{host.web}/acme/app.git", tmp_path, host, own, is_enabled)
 
     peer, blob_fetcher = harness.peer_harness.peer, harness.peer_harness.blob_fetcher
-    server = RelayServer(peer, RunPlanCache(harness.blobs), blob_fetcher, find_access, tmp_path / "relay", app)
+    server = RelayServer(
+        peer, RunPlanCache(harness.blobs), blob_fetcher, find_access, tmp_path / "relay", app, budgets or WriteBudgets()
+    )
     client, stream = trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery, client:
         nursery.start_soon(server.handle_stream, members[asker], stream)
@@ -134,12 +148,19 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
 async def test_an_app_with_only_checks_leaves_jobs_to_the_personal_token(tmp_path, monkeypatch, scope, credential):
     document = {"id": 7, "permissions": {scope: "write"}, "token": "ghs_1", "expires_at": "2100-01-01T00:00:00Z"}
     transport = httpx.MockTransport(lambda _: httpx.Response(200, json=document))
+    monkeypatch.setattr(JobQuota, "spend_write", lambda _, __, budget: budget.record(trio.current_time(), is_job=True))
     monkeypatch.setattr("coterie.forge.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
     connection = Mock(return_value=Mock(serve=AsyncMock()))
     monkeypatch.setattr("coterie.forge.relay.server.RelayConnection", connection)
     app = AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms)
-    await request_token(tmp_path, app=app, token="of-the-job", own=Token("personal", "GH_TOKEN"))
-    assert connection.call_args.args[0].grant.credential.value == credential
+    own, budgets = Token("personal", "GH_TOKEN"), WriteBudgets()
+    await request_token(tmp_path, app=app, token="of-the-job", own=own, budgets=budgets)
+    grant = connection.call_args.args[0].grant
+    assert grant.credential.value == credential
+    for _ in range(ASSURED_JOB_WRITES + 1):
+        grant.spend_write()
+    personal, installed = budgets.get_for_token("forge.test", own.digest), budgets.get_for_app("forge.test", "Acme/lib")
+    assert (personal if credential == "personal" else installed).count_left(trio.current_time()) == HOUR_WRITES_MAX - 1
 
 
 async def test_the_pushes_of_a_job_go_through_the_loop_guard_of_its_run(tmp_path, monkeypatch):

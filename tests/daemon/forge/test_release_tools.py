@@ -32,7 +32,7 @@ def programs() -> Path:
 
 
 @asynccontextmanager
-async def open_job(tmp_path: Path, files: dict[str, str]):
+async def open_job(tmp_path: Path, files: dict[str, str], **options):
     """Yield a job, and a forge whose default branch ends with a feature."""
     forge = FakeForge()
     forge.state.git_root = tmp_path / "git"
@@ -41,7 +41,7 @@ async def open_job(tmp_path: Path, files: dict[str, str]):
     github.git("update-ref", "refs/heads/main", github.git("commit-tree", "-pmain", "-mfeat: add a", "main^{tree}"))
     with serve_forge(forge):
         host, env = parse_host(forge.url, forge.get_environment()), {"GITHUB_TOKEN": TOKEN}
-        options = {"host": host, "credential": "token", "env": env}
+        options |= {"host": host, "credential": "token", "env": env}
         async with open_relayed_job(tmp_path, f"{forge.url}/acme/app.git", PERMISSIONS, **options) as job:
             job.env |= {"GITHUB_SERVER_URL": forge.url}
             yield job, github

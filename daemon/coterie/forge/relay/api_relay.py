@@ -91,6 +91,7 @@ class ApiRelay:
         if route.level == "read":
             return await forward()
         if route.kind == "asset":
+            self.rules.grant.spend_write()
             return await forward(headers={**_WHOLE_ANSWER, "content-type": _get_asset_type(request)})
         body = await _read_fields(request)
 
@@ -121,7 +122,9 @@ class ApiRelay:
             await grant.record_push(update)
 
         checker = WriteChecker(replace(self.rules, grant=replace(grant, record_push=record_push)))
-        checked = await checker.check(self._require_route(method, path).kind, method, path, fields)
+        route = self._require_route(method, path)
+        grant.spend_write()  # before the check, which records a push as if it were about to happen
+        checked = await checker.check(route.kind, method, path, fields)
         response = await EditRecorder(self.rules).forward(path, checked, partial(send, checked))
         if httpx.codes.is_client_error(response.status):
             await self.rules.withdraw(recorded)

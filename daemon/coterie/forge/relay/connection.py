@@ -60,7 +60,9 @@ class RelayConnection:
             require_unambiguous_path(request.path)
             return await self._route(request, Upstream(self.rules.http, self._resources))
         except RelayError as error:
-            return build_error_response(request, error.status, str(error))
+            response = build_error_response(request, error.status, str(error))
+            delay = {"retry-after": str(error.retry_after_s)} if error.retry_after_s else {}
+            return replace(response, headers={**response.headers, **delay})
         except ApiError as error:
             # A response that could not be read has the status of a success.
             return build_error_response(

@@ -27,9 +27,9 @@ MERGE_DENIED: Final = f"the job's token cannot merge pull requests or enable aut
 class RelayError(Exception):
     """A request that the relay denies or cannot complete. The job sees the message."""
 
-    def __init__(self, message: str, status: int = 403) -> None:
+    def __init__(self, message: str, status: int = 403, *, retry_after_s: int = 0) -> None:
         super().__init__(message)
-        self.status = status
+        self.status, self.retry_after_s = status, retry_after_s
 
 
 @dataclass(slots=True)
@@ -72,6 +72,8 @@ class Grant:
     """Undoes `record_push` for a change that was certainly not made."""
     require_no_loop: Callable[[], Awaitable[None]] = _allow_push
     """Raises RelayError if a push would continue a loop. See `loops.py`."""
+    spend_write: Callable[[], None] = lambda: None
+    """Counts an API write, or raises RelayError if it would use the reserve for results. See `job_quota.py`."""
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
     reads_shared_actions: bool = False

@@ -2,6 +2,8 @@
 
 import hashlib
 from dataclasses import dataclass, field
+from http import HTTPStatus
+from math import ceil
 from typing import Final
 
 import httpx
@@ -9,6 +11,8 @@ import trio
 
 from coterie.forge.rate_limits import RESERVED_FRACTION, RateLimiter, classify_bucket
 from coterie.forge.relay.grant import RelayError
+from coterie.forge.reporting.reports import RESERVED_WRITES
+from coterie.forge.write_budget import WriteBudget
 from coterie_protocols.bounded_cache import BoundedCache
 
 RESERVED_FROM_JOBS: Final = RESERVED_FRACTION + 0.05
@@ -32,8 +36,26 @@ class JobQuota:
         if limits and (wait_s := limits.compute_wait_s(classify_bucket(path), trio.current_time())):
             raise RelayError(
                 f"API rate limit exceeded: Coterie keeps the last {RESERVED_FROM_JOBS:.0%} of its credential's limit "
-                f"for polling and commit statuses; retry in {wait_s:.0f} s, or give this step a token of your own"
+                f"for polling and commit statuses; retry in {ceil(wait_s)} s, or give this step a token of your own",
+                retry_after_s=ceil(wait_s),
             )
+
+    def spend_write(self, authorization: str, budget: WriteBudget) -> None:
+        """Count a job's write, or raise RelayError if it would use the reserve for results.
+
+        Only a forge that reports rate limits has a limit on writes.
+        """
+        if self._limits.get(_hash(authorization)) is None:
+            return
+        now = trio.current_time()
+        if wait_s := ceil(budget.find_job_time(now, RESERVED_WRITES) - now):
+            raise RelayError(  # in GitHub's wording, which clients look for
+                "You have exceeded a secondary rate limit: Coterie keeps the last writes of its credential for "
+                f"commit statuses; retry in {wait_s} s, or give this step a token of your own",
+                HTTPStatus.TOO_MANY_REQUESTS,
+                retry_after_s=wait_s,
+            )
+        budget.record(now, is_job=True)
 
     async def _record(self, response: httpx.Response) -> None:
         if bucket := response.headers.get("x-ratelimit-resource"):

@@ -29,6 +29,7 @@ from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_actions import ForgeActions, ForgeRun
 from coterie.forge.repositories.git import GitRepository
+from coterie.forge.write_budget import WriteBudgets
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
@@ -70,6 +71,7 @@ class RelayServer:
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
     staging_dir: Path
     app: AppKey | None = None
+    budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _quota: JobQuota = field(default_factory=JobQuota)
     _created: BoundedCache[str, CreatedCommits] = field(default_factory=lambda: BoundedCache(JOBS_MAX))
 
@@ -100,7 +102,7 @@ class RelayServer:
                 if installation is not None:  # unlike the job's own installation token, this one is renewed
                     grant = replace(grant, credential=installation.token)
                 await send_message(stream, reply)
-                rules = RefRules(grant, http, self.staging_dir)
+                rules = self._limit_writes(RefRules(grant, http, self.staging_dir), is_app=installation is not None)
                 self._quota.watch(http)
                 connection = RelayConnection(rules, lambda: self._find_task(member, request) is not None, self._quota)
                 async with trio.open_nursery() as nursery:
@@ -109,6 +111,18 @@ class RelayServer:
                     nursery.cancel_scope.cancel()
         except (RelayError, UserError, BadMessage) as error:
             await send_message(stream, RelayReply(problem=str(error)))
+
+    def _limit_writes(self, rules: RefRules, *, is_app: bool) -> RefRules:
+        """Charge the job's writes to the budget that the reporter has for the same account."""
+        grant = rules.grant
+        if grant.host is None or grant.credential is None:
+            return rules
+        if is_app:
+            budget = self.budgets.get_for_app(grant.host.name, grant.repository.full_name)
+        else:
+            budget = self.budgets.get_for_token(grant.host.name, grant.credential.digest)
+        spend_write = partial(self._quota.spend_write, rules.api_authorization, budget)
+        return replace(rules, grant=replace(grant, spend_write=spend_write))
 
     async def _authorize(self, member: PeerId, request: RelayRequest) -> tuple[Grant, PushRecorder]:
         run, task = await self._wait_for_task(member, request)

@@ -14,6 +14,7 @@ from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.senders import CheckRunSender, CommitStatusSender, ReportSender
 from coterie.forge.responses import ApiError, ApiResponse
 from coterie.forge.tokens import Token, find_token, list_token_variables
+from coterie.forge.write_budget import WriteBudgets
 from coterie_protocols.bounded_cache import BoundedCache
 
 TOKENS_MAX: Final = 64
@@ -27,6 +28,7 @@ class ReportingAccounts:
     environment: Mapping[str, str]
     app: AppKey | None = None
     has_comments: bool = True
+    budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _hosts: dict[str, Host] = field(default_factory=dict[str, Host])
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
     _app_limits: dict[tuple[str, str], RateLimiter] = field(default_factory=dict[tuple[str, str], RateLimiter])
@@ -41,19 +43,22 @@ class ReportingAccounts:
         if self.app is not None and self.app.serves(host):
             token = await self.app.get_token(commit.repository, host, self.http)
             owner = host.name, commit.repository.partition("/")[0].lower()
-            return CheckRunSender(self._get_api(host, token, self._app_limits.setdefault(owner, RateLimiter())))
+            limits = RateLimiter(write_budget=self.budgets.get_for_app(host.name, commit.repository))
+            return CheckRunSender(self._get_api(host, token, self._app_limits.setdefault(owner, limits)))
         token = token or await find_token(host, self.environment)
         if token is None:
             hint = f"set {list_token_variables(host)[-1]} in the daemon's environment"
             raise ApiError(f"no token for {host.name}", hint, ApiResponse(401, host.api))
-        return CommitStatusSender(self._get_api(host, token), self.has_comments)
+        budget = self.budgets.get_for_token(host.name, token.digest)
+        limits = RateLimiter(is_unlimited_by_default=host.kind != "github", write_budget=budget)
+        return CommitStatusSender(self._get_api(host, token, limits), self.has_comments)
 
     async def _detect_host(self, host: Host) -> Host:
         if host.name not in self._hosts:
             self._hosts[host.name] = await detect_forge(host, self.http)
         return self._hosts[host.name]
 
-    def _get_api(self, host: Host, token: Token, limits: RateLimiter | None = None) -> GitHubApi:
+    def _get_api(self, host: Host, token: Token, limits: RateLimiter) -> GitHubApi:
         """Return the client for a token, reusing its response cache and rate limits. App tokens change every hour."""
         key = host.name, token.digest
         return self._apis.get(key) or self._apis.put(key, GitHubApi(host, token, self.http, limits=limits))

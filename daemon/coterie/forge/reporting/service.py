@@ -23,6 +23,7 @@ from coterie.forge.reporting.wanted import RunViews
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import read_pollers
+from coterie.forge.write_budget import WriteBudgets
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository
@@ -57,6 +58,7 @@ class CommitReportingService:
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
     quotes_output: Callable[[str], bool] = lambda _: False
+    budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
 
     async def run(self) -> None:
@@ -67,7 +69,7 @@ class CommitReportingService:
         try:
             async with http_client() as http:
                 await self._run_reporters(
-                    ReportingAccounts(http, os.environ, self.settings.app, self.settings.has_comments)
+                    ReportingAccounts(http, os.environ, self.settings.app, self.settings.has_comments, self.budgets)
                 )
         except UserError as error:
             log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
