@@ -157,6 +157,7 @@ def build_services(
         get_run_url=links.get_url,
         update_comment=commenter.update,
         quotes_output=commenter.may_quote_logs,
+        budgets=repositories.clients.budgets,
     )
     repositories.commands.on_access = reporting.retry_now
     plans, relay_dir = RunPlanCache(components.blobs), settings.data_dir / "relay"

@@ -14,6 +14,7 @@ from coterie.forge.rate_limits import RESERVED_FRACTION, RateLimiter
 from coterie.forge.responses import ApiError
 from coterie.forge.rest_source import NOT_FOUND
 from coterie.forge.tokens import Token, find_token
+from coterie.forge.write_budget import WriteBudget, WriteBudgets
 
 LOGIN_CHECK_S: Final = 60.0
 """How often a client without a token looks for one, because the user may have logged in with `gh`."""
@@ -26,6 +27,7 @@ class ForgeClients:
     environment: Mapping[str, str]
     http: httpx.AsyncClient | None = None
     app: AppKey | None = None
+    budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _apis: dict[tuple[str, str], GitHubApi] = field(default_factory=dict[tuple[str, str], GitHubApi])
     _limits: dict[tuple[str, str], RateLimiter] = field(default_factory=dict[tuple[str, str], RateLimiter])
     _searched_at: dict[str, float] = field(default_factory=dict[str, float])
@@ -41,13 +43,14 @@ class ForgeClients:
             self._searched_at[host.web] = trio.current_time()
             host = api.host if api else await detect_forge(host, http)
             token = token or await find_token(host, self.environment)
-            api = self._store(key, host, token, token.digest if token else "")
+            digest = token.digest if token else ""
+            api = self._store(key, host, token, digest, self.budgets.get_for_token(host.name, digest))
         if api.token is None and repository and self.app is not None and self.app.serves(api.host):
             owner = f"app {repository.partition('/')[0].lower()}"
             try:
-                return self._store(
-                    (host.web, owner), api.host, await self.app.get_token(repository, api.host, http), owner
-                )
+                token = await self.app.get_token(repository, api.host, http)
+                budget = self.budgets.get_for_app(api.host.name, repository)
+                return self._store((host.web, owner), api.host, token, owner, budget)
             except ApiError as error:
                 if error.status != NOT_FOUND:  # a public repository can be read without the App
                     raise
@@ -57,10 +60,14 @@ class ForgeClients:
         self.http = self.http or create_http_client()
         return self.http
 
-    def _store(self, key: tuple[str, str], host: Host, token: Token | None, account: str) -> GitHubApi:
+    def _store(
+        self, key: tuple[str, str], host: Host, token: Token | None, account: str, budget: WriteBudget
+    ) -> GitHubApi:
         """Return the client under `key`, after replacing it if it has another token."""
         if key not in self._apis or self._apis[key].token != token:
-            limits = self._limits.setdefault((host.name, account), RateLimiter(RESERVED_FRACTION))
+            budget = budget if host.kind == "github" else WriteBudget()  # elsewhere, statuses are unlimited
+            limits = RateLimiter(RESERVED_FRACTION, write_budget=budget, waits_for_budget=False)
+            limits = self._limits.setdefault((host.name, account), limits)
             self._apis[key] = GitHubApi(host, token, self._get_http(), limits=limits)
         return self._apis[key]
 

@@ -45,6 +45,8 @@ class RateLimiter:
     is_unlimited_by_default: bool = False
     """Whether writes are throttled only after the host has reported a limit. Gitea and Forgejo have no limits."""
     write_budget: WriteBudget = field(default_factory=WriteBudget)
+    waits_for_budget: bool = True
+    """False if writes are only counted, so that a person's command, such as an undo, never waits for statuses."""
     _spent: deque[tuple[float, int]] = field(default_factory=deque[tuple[float, int]])
     _written_at: float = -inf
 
@@ -52,7 +54,8 @@ class RateLimiter:
         """Return the seconds until a request may be sent, or 0 if it may be sent now."""
         ready = max(self.blocked_until, self._get_refill_time(bucket), self._get_minute_reset_time(now))
         if writes and (self.buckets or not self.is_unlimited_by_default):
-            ready = max(ready, self._written_at + WRITE_INTERVAL_S, self.write_budget.find_own_time(now))
+            ready = max(ready, self._written_at + WRITE_INTERVAL_S)
+            ready = max(ready, self.write_budget.find_own_time(now)) if self.waits_for_budget else ready
         return max(0.0, round(ready - now, 3))  # the clock may not be able to advance by less than 1 ms
 
     def count_writes_left(self, now: float) -> float:

@@ -2,11 +2,13 @@
 
 from dataclasses import replace
 
+import httpx
 import pytest
 import trio
 
 from coterie.forge.api import http_client
-from coterie.forge.hosts import parse_host
+from coterie.forge.clients import ForgeClients
+from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.rate_limits import RESERVED_FRACTION
 from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.reports import RESERVED_WRITES
@@ -14,7 +16,7 @@ from coterie.forge.tokens import Token
 from coterie.forge.write_budget import WriteBudget, WriteBudgets
 from daemon.forge.test_release_tools import open_job
 from daemon.forge.test_senders import make_report
-from support.fake_forge.forge import make_json_reply
+from support.fake_forge.forge import FakeForge, make_json_reply
 from support.fake_forge.rest import REPO, serialize_repo
 
 
@@ -82,3 +84,13 @@ def test_statuses_alone_cannot_take_all_writes_from_jobs():
         times.append(budget.find_job_time(1000, RESERVED_WRITES))
         budget.record(1000, is_job=True)
     assert times == [1000] * 40 + [3600 + RESERVED_WRITES]
+
+
+async def test_replies_to_comments_see_the_writes_of_statuses_but_a_migration_does_not_wait(mock_clock):
+    forge, token = FakeForge(), Token("token", "the test")
+    async with httpx.AsyncClient(transport=forge.make_transport()) as http:
+        clients, host = ForgeClients({}, http), apply_kind(parse_host(forge.url, forge.get_environment()), "github")
+        api = await clients.get(host, token)
+        for _ in range(450):
+            clients.budgets.get_for_token(host.name, token.digest).record(trio.current_time())
+        assert (api.writes_left, api.limits.compute_wait_s("core", trio.current_time(), writes=True)) == (0, 0)

@@ -14,6 +14,7 @@ from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import SubmitRequest
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import parse_owner
+from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.monitoring.notifications.notification import ChangeSummary, FailedJob
 from coterie.monitoring.notifications.pull_request_comments import (
     COMMENT_BYTES_MAX,
@@ -138,3 +139,15 @@ def test_job_output_cannot_leave_its_code_block() -> None:
     before, block, after = format_comment("@commit", [failure], True).split("`````")
     assert ("@" in before + after, "@everyone" in block) == (False, True)
     assert len(format_comment("", [failure] * 100, True).encode()) < COMMENT_BYTES_MAX + 100
+
+
+async def test_no_comment_is_created_with_the_writes_that_results_need(tmp_path: Path, monkeypatch) -> None:
+    async with open_pull_request(tmp_path) as pull_request:
+        monkeypatch.setattr(GitHubApi, "writes_left", RESERVED_WRITES)
+        await pull_request.report("ci.yml", "a", "failure")
+        assert pull_request.comments == []
+        monkeypatch.setattr(GitHubApi, "writes_left", RESERVED_WRITES + 1)
+        await pull_request.report("ci.yml", "b", "failure")
+        monkeypatch.setattr(GitHubApi, "writes_left", RESERVED_WRITES)
+        await pull_request.report("ci.yml", "c", "success")
+        assert "No job failed" in pull_request.comments[0]["body"], "an outdated comment would mislead"

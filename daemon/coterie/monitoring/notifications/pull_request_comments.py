@@ -10,6 +10,7 @@ import structlog
 
 from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.forge.api import GitHubApi
+from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.responses import ApiError
 from coterie.monitoring.notifications.notification import ChangeSummary, format_error, format_tests
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
@@ -64,6 +65,7 @@ class PullRequestCommenter:
         key = repository.id, provenance.pull_request
         if self._written.get(key) == text:
             return
+        has_writes = api.writes_left > RESERVED_WRITES  # otherwise an existing comment is only kept correct
         try:
             await _write_comment(
                 api,
@@ -71,7 +73,7 @@ class PullRequestCommenter:
                 repository.full_name,
                 provenance.pull_request,
                 text,
-                may_create=bool(failures),
+                may_create=bool(failures) and has_writes,
             )
         except ApiError as error:
             if error.status not in _DENIED:
@@ -83,7 +85,7 @@ class PullRequestCommenter:
                 hint="allow the token to write issues and pull requests, or set `pull_request_comments: never`",
             )
         else:
-            self._written.put(key, text)
+            self._written.put(key, text if has_writes else "")
 
     def may_quote_logs(self, visibility: str) -> bool:
         """Return whether comments and statuses may show lines of a log on a repository with this visibility."""
