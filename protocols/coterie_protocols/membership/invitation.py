@@ -135,10 +135,14 @@ def shorten_invitation(invitation: Invitation, required: int = 1) -> Invitation:
     """Drop optional parts of an invitation to keep its token short.
 
     The first `required` contacts are always included. The next contact, the name and the remaining contacts are added
-    in that order, as far as they fit.
+    in that order, as far as they fit. A token that also requires a relay's address has room for almost no name, so it
+    always includes the name.
     """
     contacts, optional = invitation.contacts[:required], invitation.contacts[required:]
-    trimmed = _add_fitting_contacts(replace(invitation, name="", contacts=contacts), optional[:1])
+    minimal = replace(invitation, name="", contacts=contacts)
+    if any(contact.peer != invitation.certificate.issuer for contact in contacts[1:]):
+        return _add_fitting_contacts(replace(minimal, name=invitation.name), optional)
+    trimmed = _add_fitting_contacts(minimal, optional[:1])
     with_name = replace(trimmed, name=invitation.name)
     return _add_fitting_contacts(with_name if _is_short(with_name) else trimmed, optional[1:])
 

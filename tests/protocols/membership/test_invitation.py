@@ -118,6 +118,19 @@ def test_founder_token_has_room_for_a_second_contact_and_the_name() -> None:
     assert (shortened.contacts, shortened.name) == (contacts, "office")
 
 
+@pytest.mark.parametrize("relay_addresses", [[address(3)], [address(3), "/ip6/2001:db8::3/tcp/443"]])
+@pytest.mark.parametrize("group_secret", [b"", bytes(range(16))])
+def test_token_with_a_relay_has_the_name(relay_addresses: list[str], group_secret: bytes) -> None:
+    required = (
+        MemberContact(key(1).peer_id, address(1)),
+        *(MemberContact(key(3).peer_id, text) for text in relay_addresses),
+    )
+    original = invitation(contacts=(*required, MemberContact(key(4).peer_id, address(4))))
+    shortened = shorten_invitation(replace(original, name="design-team", group_secret=group_secret), len(required))
+    received = invitation_from_text_untrusted(invitation_to_text(shortened))
+    assert (received.name, received.contacts) == ("design-team", required)
+
+
 def test_group_key_fits_into_the_token() -> None:
     original = replace(invitation(), group_secret=bytes(range(16)))
     assert shorten_invitation(original) == original
