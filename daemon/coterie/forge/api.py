@@ -33,14 +33,24 @@ COUNTED_PAGES_MAX: Final = 100
 """The most pages that are read of a list that has a total count but no links."""
 REQUEST_S_MAX: Final = 30.0
 """The timeout for connecting and for each read. GitHub aborts requests after 10 s."""
+IDLE_CONNECTION_S_MAX: Final = 20.0
+"""How long an unused connection is kept. It outlasts the default interval for added repositories.
 
+Otherwise, each poll would start with a TLS handshake, which is larger than the poll.
+"""
+
+_POOL_LIMITS: Final = httpx.Limits(
+    max_connections=100, max_keepalive_connections=20, keepalive_expiry=IDLE_CONNECTION_S_MAX
+)
 _PROXY_HINT: Final = "set HTTPS_PROXY to an HTTP proxy, such as http://proxy.example.org:3128, and unset ALL_PROXY"
 
 
 def create_http_client() -> httpx.AsyncClient:
     """Create an HTTP client for `GitHubApi` that honors `HTTPS_PROXY`. Raise UserError if the proxy is unsupported."""
     try:
-        return httpx.AsyncClient(timeout=REQUEST_S_MAX, headers={"User-Agent": "coterie"}, verify=_load_ssl_context())
+        return httpx.AsyncClient(
+            timeout=REQUEST_S_MAX, limits=_POOL_LIMITS, headers={"User-Agent": "coterie"}, verify=_load_ssl_context()
+        )
     except (ImportError, ValueError, httpx.InvalidURL):
         raise UserError("the proxy configured in the environment is invalid or unsupported", _PROXY_HINT) from None
 

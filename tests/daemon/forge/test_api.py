@@ -1,6 +1,7 @@
 """Tests for the forge API client: pagination, caching, rate limits and errors, in virtual time."""
 
 from contextlib import aclosing, asynccontextmanager
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -11,9 +12,11 @@ from coterie.forge.api import COUNTED_PAGES_MAX, GitHubApi, http_client
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.rate_limits import Bucket, RateLimiter
 from coterie.forge.responses import ApiError, RateLimited
+from coterie.forge.sync.added_poller import PUBLIC_HOST_INTERVAL_S
 from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 from support.fake_forge.forge import FakeForge, make_error_reply, make_json_reply
+from support.fake_forge.server import serve_forge
 from support.fake_web_server import Reply
 
 START = 1_800_000_000
@@ -34,6 +37,18 @@ async def open_api(github, token="token", **options):
     async with httpx.AsyncClient(transport=github.make_transport()) as http:
         host = parse_host("", {"GITHUB_API_URL": github.url})
         yield GitHubApi(host, Token(token, "GH_TOKEN"), http, rng=lambda: 0.0, **options)
+
+
+async def test_consecutive_polls_share_a_connection(monkeypatch):
+    now_s = 0.0
+    monkeypatch.setattr("httpcore._async.http11.time", SimpleNamespace(monotonic=lambda: now_s))
+    with serve_forge(FakeForge()) as forge:
+        url = f"{forge.get_environment()['GITHUB_API_URL']}/repos/acme/app"
+        async with http_client() as http:
+            first = await http.get(url)
+            now_s += PUBLIC_HOST_INTERVAL_S + 1
+            second = await http.get(url)
+    assert second.extensions["network_stream"] is first.extensions["network_stream"]
 
 
 async def test_a_list_is_read_page_by_page(autojump_clock, github):
