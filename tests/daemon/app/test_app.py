@@ -54,6 +54,19 @@ def test_reuses_the_previous_port(tmp_path: Path, home: MembershipRecord, store:
     assert resolve_listen_addresses(tmp_path, home, store, ANY_PORT) == (f"/ip4/127.0.0.1/tcp/{port}",)
 
 
+@pytest.mark.parametrize("has_ipv6", [True, False])
+def test_listens_on_ipv6_by_default_where_the_machine_has_it(
+    tmp_path: Path, home: MembershipRecord, monkeypatch: pytest.MonkeyPatch, has_ipv6: bool
+) -> None:
+    def require_free(_: object) -> None:
+        if not has_ipv6:
+            raise UserError("cannot listen", "enable IPv6")
+
+    monkeypatch.setattr("coterie.app.peer_settings.require_free", require_free)
+    listen = build_network_settings(Settings(data_dir=tmp_path), home, None).listen
+    assert listen == ("/ip4/0.0.0.0/tcp/7411", *(["/ip6/::/tcp/7411"] if has_ipv6 else []))
+
+
 def test_configured_port_is_not_changed(tmp_path: Path, home: MembershipRecord, store: SqliteStore) -> None:
     store.set_metadata(PORT_METADATA_KEY, "4001")
     assert resolve_listen_addresses(tmp_path, home, store, "/ip4/127.0.0.1/tcp/9") == ("/ip4/127.0.0.1/tcp/9",)
