@@ -67,9 +67,9 @@ def find_rejection(run: Run, replica: Replica, blobs: Blobs | None) -> Run | Non
     Such a run exists if an approver that was cut off approved the commit, and the other decision counts.
     Without `blobs`, the result is fit only for hints, because only the plan says whether a pull request was merged.
     """
-    runs = replica.runs
+    runs, repositories = replica.runs, replica.coterie.repositories
     original = runs.get_original(run)
-    provenance, origin = replica.coterie.repositories.get_provenance(original), original.origin
+    provenance, origin = repositories.get_provenance(original), original.origin
     if provenance is None or not provenance.pull_request or origin is None or origin.trigger_key is None:
         return None
     # A `pull_request_target` run executes the default branch, so it is never marked as that of a fork.
@@ -81,7 +81,8 @@ def find_rejection(run: Run, replica: Replica, blobs: Blobs | None) -> Run | Non
     request = runs.find_by_trigger(
         find_request_key(runs, provenance.repository_id, provenance.pull_request, activity["head"])
     )
-    if request is None or get_decision(request, runs) != "rejected":
+    # Any submitter can write a run with that key, even for a pull request that needs no approval.
+    if request is None or not repositories.is_fetched(request) or get_decision(request, runs) != "rejected":
         return None
     if provenance.is_fork:
         return request

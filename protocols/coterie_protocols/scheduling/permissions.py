@@ -29,14 +29,15 @@ class RunPermissions:
         self._registrations = registrations
 
     def get_owners(self, header: Header, op: Submit, authority: Authority) -> tuple[PeerId, ...]:
-        """Return the submitter of a run and, if different, the member that had registered its workflow at that time.
-
-        Any submitter can register the name of a repository's workflow, so that gives no right to a poller's runs.
-        """
-        registrar = None
-        if op.trigger_key is not None and op.forge_order is None:
-            registrar = self._registrations.get_registrar(op.trigger_key.workflow, header.lamport, authority)
+        """Return the submitter of a run and, if different, the member that had registered its workflow at that time."""
+        registrar = self.get_registrar(header, op, authority)
         return (header.author,) if registrar in (None, header.author) else (header.author, registrar)
+
+    def get_registrar(self, header: Header, op: Submit, authority: Authority) -> PeerId | None:
+        """Any submitter can register the name of a repository's workflow, so that gives no right to a poller's runs."""
+        if op.trigger_key is None or op.forge_order is not None:
+            return None
+        return self._registrations.get_registrar(op.trigger_key.workflow, header.lamport, authority)
 
     def may_cancel(self, header: Header, op: Cancel, run: tuple[Header, Submit], authority: Authority) -> bool:
         """Return whether a cancel is effective, assuming that its author has the required role."""

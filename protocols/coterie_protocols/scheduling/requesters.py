@@ -8,8 +8,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.scheduling.vouching import get_vouched_person
-
-_AUTOMATIC_EVENTS = ("schedule", "workflow_run")
+from coterie_protocols.scheduling.workflow_starter import is_automatic_key
 
 
 def get_person(run: Run, state: State) -> Person | None:
@@ -18,20 +17,27 @@ def get_person(run: Run, state: State) -> Person | None:
 
 
 def list_initiators(run: Run, state: State) -> tuple[PeerId | Person, ...]:
-    """Return the people or members that asked for this attempt. A poller only relays events, and is not among them."""
+    """Return the people or members that asked for this attempt.
+
+    A poller that only relays an event is not among them. If nobody asked for the automatic run of files that were not
+    fetched, it counts as started by the member that registered them.
+    """
     if run.submission is None:
         return ()
-    op = run.submission.op
     if person := get_person(run, state):
         return (person,)
-    is_poller = is_authorized_poller(run.submission.header, state.authority)
-    if op.rerun is None and (requesters := list_requesters(op)):
-        is_relayed = is_poller and op.trigger_key is not None  # any submitter can name others
-        return requesters if is_relayed else tuple(dict.fromkeys((*requesters, run.submission.header.author)))
+    header, op = run.submission.header, run.submission.op
+    if op.rerun is not None:
+        return (header.author,)
+    requesters, is_poller = list_requesters(op), is_authorized_poller(header, state.authority)
     provenance = op.facts.provenance if op.facts else None
-    is_fetched = provenance and provenance.is_fetched and is_poller
-    is_relayed = op.rerun is None and op.trigger_key is not None and (is_fetched or op.event in _AUTOMATIC_EVENTS)
-    return () if is_relayed else (run.submission.header.author,)
+    is_fetched = is_poller and provenance is not None and provenance.is_fetched
+    is_automatic = op.trigger_key is not None and is_automatic_key(op.trigger_key)  # a user can send any event
+    if is_automatic and not (requesters or is_fetched) and (registrar := state.get_registrar(run)):
+        requesters = (registrar,)
+    # Any submitter can name others, or a trigger.
+    is_relayed = is_poller and op.trigger_key is not None and (is_fetched or is_automatic or bool(requesters))
+    return requesters if is_relayed else tuple(dict.fromkeys((*requesters, header.author)))
 
 
 def list_all_initiators(run: Run, state: State) -> tuple[PeerId | Person, ...]:

@@ -541,6 +541,11 @@ class State:
         assert run.submission is not None, "a known run has a submission"
         return self._permissions.get_owners(run.submission.header, run.submission.op, self.authority)
 
+    def get_registrar(self, run: Run) -> PeerId | None:
+        """Return the member that owned a run's registered workflow when the run was submitted."""
+        assert run.submission is not None, "a known run has a submission"
+        return self._permissions.get_registrar(run.submission.header, run.submission.op, self.authority)
+
     def get_run_for_trigger(self, trigger_key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
         return self._triggers.get_winner(trigger_key, self.authority)

@@ -81,6 +81,12 @@ def parse_activity_key(key: TriggerKey) -> RunActivity | None:
     return RunActivity(RunId(run), action)
 
 
+def is_automatic_key(key: TriggerKey) -> bool:
+    """Return whether a trigger key names a scheduled time or the activity of a run."""
+    activity = parse_activity_key(key)
+    return bool(activity.action if activity else _SCHEDULE_KEY.fullmatch(key.key))
+
+
 def is_still_triggered(
     start: StartWorkflow, registration: Registration, get_run: Callable[[RunId], Run | None]
 ) -> bool:

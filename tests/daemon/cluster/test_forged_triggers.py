@@ -8,16 +8,18 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from trio.testing import MockClock
 
+from coterie.cluster.requests import TriggerRequest
 from coterie.cluster.triggers.automatic_runs import TriggerLauncher
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.peer.fork_requests import find_rejection, find_request_key
 from coterie_protocols.clock.ops import MS_MAX, Cancel, Claim, Done, Register, Rerun, TriggerKey, Unregister
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.effects import StartWorkflow
-from daemon.cluster.test_debug_runs import PLAIN, get_op
+from daemon.cluster.test_debug_runs import PLAIN, SHA, get_op
 from daemon.cluster.test_delegation import write_ended
-from daemon.cluster.test_rerun_authority import poll_in_new_team, rerun
-from daemon.cluster.test_shared_values import ADMIN, APP, DEPLOY, SUBMITTER, WORKER
+from daemon.cluster.test_rerun_authority import copy_blobs, poll_in_new_team, rerun
+from daemon.cluster.test_shared_values import ADMIN, APP, DEPLOY, FETCHED, SUBMITTER, WORKER
 from protocols.builders import key, run_of
 
 TRIGGER = TriggerKey("app-id/ci.yml", f"push/refs/tags/v1/{'b' * 40}")
@@ -82,6 +84,36 @@ async def test_a_due_schedule_does_not_start_the_files_of_a_submitter_that_repla
         start = StartWorkflow(register, key(ADMIN).peer_id, TriggerKey("nightly", "due"), "schedule", "0 0 1 1 *")
         await TriggerLauncher(submitter, AsyncMock(), Mock(), AsyncMock()).launch(start)
     assert submitter.submit.called == is_started
+
+
+@pytest.mark.parametrize(("author", "is_dispatched"), [(SUBMITTER, False), (WORKER, True)])
+async def test_only_a_pollers_registration_can_name_the_file_to_dispatch(
+    tmp_path: Path, author: int, is_dispatched: bool, autojump_clock: MockClock
+) -> None:
+    team, first = await poll_in_new_team(tmp_path, {})
+    async with team.start(author) as member:
+        await member.harness.registry.ensure_registered("docs", PLAIN, None, shared=True, provenance=FETCHED)
+    copy_blobs(tmp_path, author, ADMIN)
+    async with team.start(ADMIN) as admin:
+        dispatcher = SimpleNamespace(dispatch=AsyncMock(return_value=first))
+        (outcome,) = await admin.harness.trigger(TriggerRequest("workflow_dispatch"), dispatcher)
+    assert (dispatcher.dispatch.called, outcome.run is not None) == (is_dispatched, is_dispatched)
+
+
+@pytest.mark.parametrize(("author", "is_rejected"), [(SUBMITTER, False), (WORKER, True)])
+async def test_only_a_pollers_request_can_reject_a_commit(
+    tmp_path: Path, author: int, is_rejected: bool, autojump_clock: MockClock
+) -> None:
+    team, first = await poll_in_new_team(tmp_path, {})
+    async with team.start(author) as member:
+        op, replica = get_op(member.harness, first), member.harness.peer_harness.replica
+        op = replace(op, facts=replace(op.facts, provenance=replace(FETCHED, pull_request=1)))
+        await write_ended(member, replace(op, trigger_key=find_request_key(replica.runs, APP.id, 1, SHA)))
+    trigger = TriggerKey(TRIGGER.workflow, f"pull_request_target/1/opened/{SHA}")
+    run = run_of(team.history.write(ADMIN, replace(op, event="pull_request_target", trigger_key=trigger)))
+    async with team.start(WORKER) as worker:
+        replica = worker.harness.peer_harness.replica
+        assert (find_rejection(replica.runs.get(run), replica, None) is not None) == is_rejected
 
 
 async def test_a_rerun_of_an_unfinished_run_cannot_repeat_its_deployment(

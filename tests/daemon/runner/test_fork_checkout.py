@@ -126,6 +126,19 @@ def test_each_name_of_dependabots_code_is_recognized(event: str) -> None:
     assert not any(selects_dependabot(event, build_update(event, "fix"), ref) for ref in (HEAD, "fix"))
 
 
+@pytest.mark.parametrize("event", ["pull_request_target", "workflow_run"])
+@pytest.mark.parametrize("base", [BUMP, "main"])
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_dependabots_branch_is_recognized_as_the_base_of_a_pull_request(event: str, base: str, is_merged: bool) -> None:
+    tip, merge = "cd" * 20, "ef" * 20
+    sides: dict[str, Json] = {"head": {"sha": HEAD, "ref": "fix"}, "base": {"sha": tip, "ref": base}}
+    pull = sides | {"merge_commit_sha": merge, "merged": is_merged}
+    payload = {event: {"pull_requests": [pull]}} if event == "workflow_run" else {"pull_request": pull}
+    for ref in (tip, tip[:7], merge, base, f"refs/heads/{base}", "refs/pull/1/merge"):
+        assert selects_dependabot(event, payload, ref) == (base == BUMP), ref
+    assert not any(selects_dependabot(event, payload, ref) for ref in ("", "main", "fix", HEAD, "refs/pull/1/head"))
+
+
 def test_dependabots_pull_request_is_recognized_by_its_author_until_it_is_merged() -> None:
     event = "pull_request_target"
     assert selects_dependabot(event, build_update(event, "deps", "dependabot[bot]"), "deps")

@@ -6,8 +6,9 @@ import pytest
 
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
-from coterie_protocols.clock.ops import Cancel, Rerun, RunId, SetRoles
+from coterie_protocols.clock.ops import Cancel, Register, Rerun, RunFacts, RunId, SetRoles, TriggerKey
 from coterie_protocols.clock.people import Person
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import Reply
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.approval import Gate, get_gate
@@ -99,6 +100,29 @@ def test_a_member_cannot_approve_what_it_submitted_or_reran() -> None:
     for me in (1, 2, 3):
         (reply,) = of(ReplicaHarness(pen, me).handle(ApprovalDecided(7, rerun, GATE)), Reply)
         assert reply.error is None if me == 3 else "that they started" in reply.error.message
+
+
+@pytest.mark.parametrize("event", ["schedule", "workflow_run", "push"])
+@pytest.mark.parametrize("occasion", ["EVENT/5f3a", "schedule/0 5 * * */1", "workflow_run/run/completed"])
+@pytest.mark.parametrize("claims_fetch", [False, True])
+@pytest.mark.parametrize(("starter", "registrant"), [(1, 1), (1, 2), (2, 1)])
+def test_only_a_pollers_event_has_no_member_that_started_it(
+    event: str, occasion: str, claims_fetch: bool, starter: int, registrant: int
+) -> None:
+    pen = EventBuilder()
+    pen.join(2, "submit")
+    op = replace(submit(occasion=TriggerKey("deploy", occasion.replace("EVENT", event))), event=event)
+    pen.write(registrant, Register("deploy", op.plan, None, (event,), ()))
+    facts = RunFacts(provenance=Provenance("app", "gitea", is_fetched=claims_fetch))
+    run = run_of(pen.write(starter, replace(op, facts=facts)))
+    runs, is_poller = ReplicaHarness(pen, 1).replica.runs, starter == 1
+    if is_poller and claims_fetch:
+        expected = []
+    elif occasion.startswith("EVENT"):  # as after `coterie trigger`
+        expected = [starter]
+    else:
+        expected = [registrant] if is_poller else [registrant, starter]
+    assert runs.list_initiators(runs.get(run)) == tuple(key(number).peer_id for number in expected)
 
 
 def test_older_releases_read_the_same_ops_without_the_new_keys() -> None:

@@ -199,11 +199,17 @@ class WorkflowRegistry:
         return read_registration(self._blobs, cid)
 
     async def fetch_listener(self, registration: Registration) -> Listener:
-        """Return the listener of a registered workflow. May raise UserError or BadMessage."""
+        """Return the listener of a registered workflow. May raise UserError or BadMessage.
+
+        Of other members, only a poller can say that it is a repository's workflow, and so which file a dispatch runs.
+        """
         if not self._listeners.is_cached(registration.op.workflow):
             await self.fetch_workflow(registration)
             await trio.lowlevel.checkpoint()  # Parsing takes 0.5 ms per workflow, and there may be a thousand.
-        return self._listeners.read(registration.op.workflow)
+        listener = self._listeners.read(registration.op.workflow)
+        replica, author = self._peer.replica, registration.header.author
+        is_vouched = author == replica.me or replica.coterie.repositories.is_poller(author)
+        return listener if is_vouched else replace(listener, git=listener.git.without_fetch())
 
 
 def _validate_registration(request: SubmitRequest) -> Plan:

@@ -115,7 +115,9 @@ def _is_fork(repository: str, change: _ForkChange) -> bool:
 
 
 def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> bool:
-    """Return whether the input `ref` selects the unmerged update by Dependabot that caused a privileged run."""
+    """Return whether the input `ref` selects an unmerged update by Dependabot in what caused a privileged run."""
+    if any(_selects_dependabot_base(pull, ref) for pull in _list_pull_requests(event, payload)):
+        return True
     if event == "pull_request_target" and not (pull := _get_map(payload, "pull_request")).get("merged"):
         branch, author = get_string_at(pull, "head", "ref"), get_string_at(pull, "user", "login")
         commits = [get_string_at(pull, "head", "sha"), get_string_at(pull, "merge_commit_sha")]
@@ -126,6 +128,23 @@ def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> boo
         return False
     if not ref or not (is_dependabot_branch(branch) or author == DEPENDABOT_LOGIN):
         return False
+    return _names_pull_request(ref, commits) or ref in (branch, f"refs/heads/{branch}")
+
+
+def _list_pull_requests(event: str, payload: Mapping[str, Json]) -> list[Mapping[str, Json]]:
+    if event == "pull_request_target":
+        return [_get_map(payload, "pull_request")]
+    pulls = _get_map(payload, event).get("pull_requests") if event == "workflow_run" else None
+    return [pull for pull in pulls if isinstance(pull, dict)] if isinstance(pulls, list) else []
+
+
+def _selects_dependabot_base(pull: Mapping[str, Json], ref: str) -> bool:
+    """The author of a pull request chooses its base, which workflows take for trusted code. The merge contains it."""
+    if not is_dependabot_branch(branch := get_string_at(pull, "base", "ref")):
+        return False
+    if match := _PULL_REF.fullmatch(ref):
+        return match["kind"].lower() == "merge"
+    commits = get_string_at(pull, "base", "sha"), get_string_at(pull, "merge_commit_sha")
     return _names_pull_request(ref, commits) or ref in (branch, f"refs/heads/{branch}")
 
 
