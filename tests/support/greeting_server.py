@@ -4,6 +4,9 @@ import socket
 from collections.abc import Generator
 from contextlib import contextmanager
 from threading import Thread
+from unittest.mock import patch
+
+from trio._core import _thread_cache
 
 from coterie.sandbox.processes.system_calls import CLONE_NEWNET, LIBC
 from namespaces.lab import Machine
@@ -32,10 +35,14 @@ def greet(listener: socket.socket) -> None:
 
 @contextmanager
 def enter_network(machine: Machine) -> Generator[None]:
-    """Move this thread, and the processes that it starts, into a machine's network namespace."""
+    """Move this thread, and the processes that it starts, into a machine's network namespace.
+
+    Trio starts processes from cached threads, which stay in the namespace that they were created in.
+    """
     with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{machine.namespace.name}") as target:
         assert LIBC.setns(target.fileno(), CLONE_NEWNET) == 0
         try:
-            yield
+            with patch.object(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache()):
+                yield
         finally:
             assert LIBC.setns(original.fileno(), CLONE_NEWNET) == 0
