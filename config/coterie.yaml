@@ -191,6 +191,7 @@ untrusted_reaches: []
 job_network: true
 # Further variables of the daemon's environment that steps inherit, such as [CCACHE_DIR, "SCCACHE_*"]. Proxies,
 # certificates and package mirrors are always inherited. Every job can read these values, and logs do not mask them.
+# Jobs in the strict sandbox get the password in a proxy variable only if that variable is listed here.
 job_env: []
 # Whether steps also get the passwords and tokens of this machine's package mirrors. Every job can then read them,
 # except in the strict sandbox.

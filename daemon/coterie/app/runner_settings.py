@@ -47,6 +47,7 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
     return RunnerSettings(
         name=settings.name,
         env=filter_environment(os.environ, settings.job_env),
+        env_patterns=settings.job_env,
         mirrors=read_package_mirrors(os.environ, get_home_dir(), settings.job_mirror_credentials),
         grace=Grace(interrupt_s=interrupt_s, terminate_s=settings.grace_s - interrupt_s),
         jobs_max=max(1, settings.slots),

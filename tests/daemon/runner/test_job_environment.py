@@ -91,12 +91,12 @@ def write_mirror_settings(home: Path) -> dict[str, str]:
     for name, text in files.items():
         (home / name).parent.mkdir(parents=True, exist_ok=True)
         (home / name).write_text(text)
-    return {"GOPROXY": "https://me:go@word@m.test/go,direct", "NPM_TOKEN": "publish"}
+    return {"GOPROXY": "https://me:go@word@m.test/go,me:bare@n.test|direct", "NPM_TOKEN": "publish"}
 
 
 def test_mirrors_are_passed_without_credentials(tmp_path: Path) -> None:
     mirrors = read_package_mirrors(write_mirror_settings(tmp_path), tmp_path)
-    assert mirrors.variables == {"GOPROXY": "https://m.test/go,direct"}
+    assert mirrors.variables == {"GOPROXY": "https://m.test/go,n.test|direct"}
     files = dict(mirrors.files)
     assert tomllib.loads(files.pop(".config/uv/uv.toml")) == {
         "index": [{"url": "https://m.test/simple", "default": True}]
@@ -112,7 +112,7 @@ async def test_mirror_credentials_are_masked_if_the_owner_passes_them(tmp_path: 
     harness = RunnerHarness(tmp_path, replace(SETTINGS, mirrors=mirrors))
     await harness.run_steps("- run: echo $GOPROXY; cat ~/.config/pip/pip.conf $NPM_CONFIG_GLOBALCONFIG")
     expected = (
-        "https://me:***@m.test/go,direct",
+        "https://me:***@m.test/go,me:***@n.test|direct",
         "index-url = https://me:***@m.test/simple",
         "//m.test/npm/:_authToken=***",
     )

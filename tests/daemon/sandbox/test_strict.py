@@ -324,6 +324,39 @@ def test_the_systems_settings_are_searched_as_the_job_would_see_them(tmp_path: P
         assert files.keys() & found == (set(logins) if is_strict else set())
 
 
+def test_any_system_file_with_a_login_is_hidden(tmp_path: Path) -> None:
+    logins = (
+        "Environment=HTTPS_PROXY=http://me:s3cr3t@proxy.test:3128",
+        'Environment="GITEA_TOKEN=0123456789abcdef"',
+        'Acquire::http::Proxy "http://me:s3cr3t@proxy.test";',
+        "export https_proxy='me:s3cr3t@proxy.test'",
+        "proxy_password = s3cr3t",
+        "//nas/share /mnt cifs user=me,password=s3cr3t",
+    )
+    harmless = (
+        "# proxy = http://user:password@proxy.test",
+        "https_proxy=http://proxy.test:3128 MAILTO=me@example.org",
+        'PASSWORD=$(cat "$file") TOKEN=/run/secrets/token',
+        "url=https://$user:$password@example.org ssh://git@example.org:22/it",
+    )
+    places = ("/etc/systemd/system/coterie.service.d", "/etc/unknown", "/usr/local/etc")
+    files = {f"{place}/file{index}": text for place in places for index, text in enumerate((*logins, *harmless))}
+    write_files(tmp_path, {name.lstrip("/"): f"[Section]\n{text}\n" for name, text in files.items()})
+    found = token_files.find_token_files(
+        IsolationSettings(), Confinement(skeleton_dir=str(tmp_path), is_strict=True), ""
+    )
+    assert files.keys() & found == {name for name, text in files.items() if text in logins}
+
+
+async def test_the_proxys_credentials_are_withheld_unless_the_owner_lists_them(tmp_path: Path) -> None:
+    proxies = {"HTTPS_PROXY": "http://al:p/s@s@p.test:3128", "http_proxy": "bo:pw@p.test", "ALL_PROXY": "cy:pw@p.test"}
+    harness = make_harness(tmp_path, env={"PATH": SEARCH_PATH, **proxies}, env_patterns=("ALL_*",), isolation=OFFLINE)
+    result = await run_fork(harness, "- run: echo $HTTPS_PROXY $http_proxy $ALL_PROXY")
+    assert result.status == "success", harness.log.text
+    assert "http://p.test:3128 p.test ***@p.test" in harness.log.lines
+    assert "list HTTPS_PROXY, http_proxy in `job_env`" in harness.log.text
+
+
 async def test_a_container_action_never_starts(site: Site, tmp_path: Path) -> None:
     harness = make_harness(tmp_path, containers="none")
     action = {"it/action.yml": "name: it\nruns: {using: docker, image: 'docker://alpine'}\n"}

@@ -7,11 +7,10 @@ import os
 import shlex
 import shutil
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
-from urllib.parse import unquote
 
 from coterie.runner.job_helpers import as_root
 from coterie.runner.jobs.hosted_tools import ON_DEMAND, PYTHON_SHIMS_DIR
@@ -58,17 +57,6 @@ def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
         path = resolve_home_symlinks(path, homes)
         env["PATH"] = ":".join((path, *(directory for directory in _SBIN_DIRS if directory not in path.split(":"))))
     return {**env, **build_toolchain_variables(homes), "LANG": "C.UTF-8", "TZ": "UTC"}
-
-
-def find_proxy_credentials(env: Mapping[str, str]) -> Iterator[str]:
-    """Yield the credentials in the proxy variables, as written and as sent to the proxy.
-
-    User name and password are yielded together, because a password such as `proxy` would also mask ordinary output.
-    """
-    for name, url in env.items():
-        user_info = (url.partition("://")[2] or url).rpartition("@")[0]
-        if user_info and name.lower() in ("http_proxy", "https_proxy", "all_proxy"):
-            yield from (user_info, unquote(user_info)) if ":" in user_info else (f"{user_info}@",)
 
 
 def prepare_job_environment(

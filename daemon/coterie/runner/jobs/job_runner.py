@@ -32,13 +32,13 @@ from coterie.runner.jobs.contexts import (
 from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
 from coterie.runner.jobs.environment import (
     build_base_environment,
-    find_proxy_credentials,
     prepare_container_environment,
     prepare_job_environment,
 )
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
 from coterie.runner.jobs.job_trace import UNKNOWN_IMAGES
+from coterie.runner.jobs.proxies import find_proxy_credentials, withhold_proxy_credentials
 from coterie.runner.jobs.sandboxes import Sandboxes, SandboxSettings, complete_isolation
 from coterie.runner.jobs.task_access import grant_task_access
 from coterie.runner.jobs.tool_cache import link_tool_caches
@@ -301,14 +301,13 @@ class JobRunner:
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
         repository, trace = request.config.submission.git.repository, request.config.trace
-        workspace, mirrors = request.config.workspace, settings.mirrors
+        workspace, mirrors, env = request.config.workspace, settings.mirrors, request.config.base_env
         if is_strict:
             mirrors = mirrors.without_credentials()
+            env = withhold_proxy_credentials(env, settings.env_patterns, log.handle_line)
         if request.job.container is not None:  # it shares HOME
             mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
-        env = prepare_job_environment(
-            workspace, request.config.base_env, isolation.confinement, mirrors, self._sandboxes.overlay.remedy
-        )
+        env = prepare_job_environment(workspace, env, isolation.confinement, mirrors, self._sandboxes.overlay.remedy)
         for credential in (*settings.mirrors.credentials, *find_proxy_credentials(settings.env)):
             request.config.masker.add(credential)
         if gpus.reserved:

@@ -24,7 +24,8 @@ _VARIABLES: Final = re.compile(
     """,
     re.VERBOSE,
 )
-_USER_INFO: Final = re.compile(r"(?<=://)([^/\s]+)@")
+_USER_INFO: Final = re.compile(r"((?<=://)[^/\s]+|(?<![^=,|])[^/\s=,|:]+:[^/\s]+)@")
+"""The login in a URL, or in an entry of GOPROXY, which needs no scheme."""
 _LOCAL_URL: Final = re.compile(
     r"file://|://(?:[^/\s]+@)?(?:localhost|127(?:\.\d+){3}|\[::1\])(?![\w.-])", re.IGNORECASE
 )

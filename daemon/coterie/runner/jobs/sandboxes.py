@@ -26,6 +26,8 @@ class SandboxSettings:
     """What jobs see of this machine. `env` is the part of the host environment that steps inherit."""
 
     env: Mapping[str, str] = field(default_factory=dict[str, str])
+    env_patterns: tuple[str, ...] = ()
+    """The variables that the owner has given to all jobs, including untrusted ones."""
     mirrors: PackageMirrors = field(default_factory=PackageMirrors)
     isolation: IsolationSettings = field(default_factory=IsolationSettings)
     strict: StrictSettings | None = None

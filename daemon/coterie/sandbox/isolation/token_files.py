@@ -1,4 +1,4 @@
-"""Finds the files in toolchain directories that may contain tokens, so that the sandbox can hide them.
+"""Finds the files in toolchains and system settings that may contain tokens, so that the sandbox can hide them.
 
 Commands such as `npm config set --global` and `conda config --system` write into the installation itself.
 """
@@ -7,6 +7,7 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
@@ -32,7 +33,17 @@ _SECRET_VARIABLE: Final = re.compile(r"TOKEN(?!IZ)|SECRET|PASSW|CREDENTIAL|APIKE
 """Packages install activation scripts too, and need them. A user's additions are recognized by their names."""
 _GIT_LOGIN: Final = re.compile(rf"{_LOGIN_IN_URL.pattern}|(?:passw\w*|token)\s*=", re.IGNORECASE)
 _MAVEN_LOGIN: Final = re.compile(r"<(?:password|passphrase|httpHeaders)>|://[^/\s]+@")
-_XML_COMMENT: Final = re.compile(r"<!--.*?-->", re.DOTALL)
+_WRITTEN_LOGIN: Final = re.compile(
+    r"""(?:://|(?:proxy|Proxy|PROXY)[ \t="':]+)[^/\s:@]*:[^/\s$][^/\s]*@"""
+    r"""|(?:TOKEN|SECRET|PASSWORD|API_KEY|ACCESS_KEY)=["']?[^\s"'$`/~]{8}"""
+    r"""|(?<![\w.-])(?:proxy[_-])?password[ \t]*=[ \t]*["']?[^\s"'$`%{<,]"""
+)
+"""A literal password or token in a file of any format. The scripts in /etc also name variables and paths."""
+_COMMENTS: Final = {
+    _MAVEN_LOGIN: re.compile(r"<!--.*?-->", re.DOTALL),
+    _WRITTEN_LOGIN: re.compile(r"^[ \t]*(?:[#;]|//\s).*", re.MULTILINE),
+}
+"""What each pattern ignores, because the files that packages ship have examples of logins in comments."""
 _FILES: Final = {
     **dict.fromkeys(("credentials", "credentials.toml", "credentials.json", "auth.json", ".netrc"), _ANYTHING),
     **dict.fromkeys((".pypirc", ".git-credentials", ".env", "vars", ".rbenv-vars"), _ANYTHING),
@@ -74,8 +85,10 @@ def find_token_files(settings: IsolationSettings, confinement: Confinement, sear
     if confinement.is_strict:
         # The job sees the skeleton's copies of the system's settings, which can be older than the machine's.
         for top in {"", confinement.skeleton_dir}:
-            files = (file for prefix in _SYSTEM_PREFIXES for file in _list_token_files(top + prefix, _SYSTEM_FILES))
-            found.update(file.removeprefix(top) for file in files)
+            for prefix in _SYSTEM_PREFIXES:
+                known = _list_token_files(top + prefix, _SYSTEM_FILES)
+                others = _list_settings_with_logins(os.path.join(top + prefix, "etc"))
+                found.update(file.removeprefix(top) for file in (*known, *others))
     listed = set[str]() if confinement.is_strict else set(map(os.path.realpath, settings.shown))
     listed_records = tuple(f"{path}/" for path in listed if os.path.basename(path) in ("conda-meta", "pkgs"))
     return tuple(
@@ -136,6 +149,17 @@ def _list_token_files(installation: str, patterns: Mapping[str, re.Pattern[str]]
             yield from (file for file in files if _contains(file, pattern))
 
 
+def _list_settings_with_logins(directory: str) -> Iterator[str]:
+    """Yield the files with a login anywhere in a directory of settings. Large files are databases, and are skipped."""
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(OSError):  # a job cannot read it either
+                status = os.lstat(file := f"{parent}/{name}")
+                is_small_file = stat.S_ISREG(status.st_mode) and status.st_size <= SETTINGS_BYTES_MAX
+                if is_small_file and _search(file, _WRITTEN_LOGIN, status.st_ino, status.st_size, status.st_ctime_ns):
+                    yield file
+
+
 def _list_git_files_with_logins(git_dir: str) -> Iterator[str]:
     """Yield the settings, reflogs and fetch records with a login, including those of submodules and work trees."""
     for directory, subdirectories, names in os.walk(git_dir):
@@ -163,6 +187,6 @@ def _search(file: str, pattern: re.Pattern[str], *_version: int) -> bool:
     with open(file, "rb") as stream:
         content = stream.read(SETTINGS_BYTES_MAX + 1)
     text = content.replace(b"\0", b"").decode("latin-1") + "\n"  # UTF-16 pads ASCII with NUL bytes
-    if pattern is _MAVEN_LOGIN:  # the file that Maven ships has examples of logins in comments
-        text = _XML_COMMENT.sub("", text)
+    if comment := _COMMENTS.get(pattern):
+        text = comment.sub("", text)
     return len(content) > SETTINGS_BYTES_MAX or pattern.search(text) is not None
