@@ -36,6 +36,7 @@ from coterie.runner.job_helpers.git_program import LFS_URL_VARIABLE
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
 from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.service.gh_config import GhConfig, open_gh_config
+from coterie.runner.service.http import serve_job
 from coterie.runner.service.service import LOOPBACK, TOKEN_S
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.secret_usage import may_read_token
@@ -163,7 +164,7 @@ async def open_gateway(
             forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX), config.trace)
 
             def serve(opened: trio.SocketListener) -> None:
-                nursery.start_soon(trio.serve_listeners, forward, [opened])
+                nursery.start_soon(serve_job, opened, forward)
 
             serve(listener)
             if gh is not None:

@@ -16,6 +16,8 @@ BODY_BYTES_MAX: Final = 1024 * 1024
 IDLE_S_MAX: Final = 300.0
 UNTRUSTED_CONNECTIONS_MAX: Final = 64
 UNTRUSTED_CONNECTION_S_MAX: Final = 30.0
+JOB_CONNECTIONS_MAX: Final = 128
+"""The limit for each port or socket that a job is given. Each connection uses one of the daemon's descriptors."""
 
 
 class ToolkitHttpError(Exception):
@@ -87,6 +89,38 @@ RequestHandler = Callable[[HttpRequest], Awaitable[Response]]
 
 def build_json_response(value: object, status: int = 200) -> Response:
     return Response(status, {"content-type": "application/json"}, json.dumps(value).encode())
+
+
+@dataclass(slots=True)
+class _LimitedListener(trio.abc.Listener[trio.SocketStream]):
+    """Acquires one of `slots` for each connection before it accepts it."""
+
+    listener: trio.SocketListener
+    slots: trio.Semaphore
+
+    async def accept(self) -> trio.SocketStream:
+        await self.slots.acquire()
+        try:
+            return await self.listener.accept()
+        except BaseException:
+            self.slots.release()
+            raise
+
+    async def aclose(self) -> None:
+        await self.listener.aclose()
+
+
+async def serve_job(listener: trio.SocketListener, serve: Callable[[trio.SocketStream], Awaitable[None]]) -> None:
+    """Serve a job's connections until cancelled. Those beyond JOB_CONNECTIONS_MAX wait in the kernel's backlog."""
+    slots = trio.Semaphore(JOB_CONNECTIONS_MAX)
+
+    async def serve_and_release(stream: trio.SocketStream) -> None:
+        try:
+            await serve(stream)
+        finally:
+            slots.release()
+
+    await trio.serve_listeners(serve_and_release, [_LimitedListener(listener, slots)])
 
 
 async def serve_untrusted(

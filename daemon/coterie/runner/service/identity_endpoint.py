@@ -11,7 +11,7 @@ import trio
 from coterie.ports.relay import NO_IDENTITY, IdentitySource, find_audience_problem
 from coterie.runner.output.masks import Masker
 from coterie.runner.service.gateway import Gateway
-from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection
+from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection, serve_job
 from coterie.runner.service.service import LOOPBACK
 from coterie_protocols.errors import TryLater, UserError
 
@@ -74,7 +74,7 @@ async def serve_identity(
         async with trio.open_nursery() as nursery:
 
             def serve(opened: trio.SocketListener) -> None:
-                nursery.start_soon(trio.serve_listeners, endpoint.serve, [opened])
+                nursery.start_soon(serve_job, opened, endpoint.serve)
 
             serve(listener)
             gateway.add_port(port, serve, variables)

@@ -20,7 +20,14 @@ from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.service.artifact_service import ArtifactService
 from coterie.runner.service.cache_pack import Pack
 from coterie.runner.service.cache_service import REST_PREFIX, CacheService
-from coterie.runner.service.http import HttpRequest, Response, ToolkitHttpError, build_json_response, serve_connection
+from coterie.runner.service.http import (
+    HttpRequest,
+    Response,
+    ToolkitHttpError,
+    build_json_response,
+    serve_connection,
+    serve_job,
+)
 from coterie.runner.service.protobuf_calls import PROTOBUF, encode_response, read_call_untrusted
 from coterie.runner.service.storage import STORAGE_PREFIX, Storage
 from coterie.system.disk import make_private_dir
@@ -137,7 +144,7 @@ class ToolkitService:
         self._caches = CacheService(self._store, storage, self._scopes, pack, self._is_secret, self._trace)
         artifacts = ArtifactService(self._store, storage, self._run, self._job)
         routes = _Routes(artifacts, self._caches, storage, self.token)
-        self._nursery.start_soon(trio.serve_listeners, routes.serve, [listener])
+        self._nursery.start_soon(serve_job, listener, routes.serve)
         return {
             "ACTIONS_RUNTIME_TOKEN": self.token,
             "ACTIONS_RUNTIME_URL": f"{url}/",
