@@ -4,11 +4,14 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from coterie.cluster.runs import steps
 from coterie.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
@@ -53,6 +56,18 @@ async def test_fetches_steps_that_another_peer_ran(tmp_path: Path, summaries: bo
     assert (job.id, job.missing, step.name, step.ended_at) == ("t", "", "Test", "1970-01-01T00:00:01.500Z")
     assert step.annotations[0].line == 3
     assert step.summary == ("# s" if summaries else None)
+
+
+async def test_the_records_that_one_request_decodes_are_limited(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(steps, "RECORDS_BYTES_MAX", 3000, raising=False)
+    blobs, results = FileBlobs(tmp_path, 100_000), []
+    for job, chars in (("large", 2000), ("medium", 1000), ("small", 0)):
+        blob = blobs.put(encode_steps([JobSteps(job, (replace(RECORD, summary="x" * chars),))]))
+        results.append(SimpleNamespace(op=SimpleNamespace(steps=blob), header=SimpleNamespace(author=OTHER)))
+    large, [medium], [small] = await steps.fetch_records(results, blobs, AsyncMock())
+    assert (large, medium.id, small.id) == (steps.TOO_LARGE, "medium", "small")
 
 
 async def test_an_unavailable_step_record_is_reported_as_missing(tmp_path: Path) -> None:

@@ -10,13 +10,17 @@ from coterie.cluster.views import JobStepsView, JobTestsView, StepView
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.step_records import JobSteps, StepRecord, decode_steps_untrusted
+from coterie_protocols.scheduling.step_records import DOCUMENT_BYTES_MAX, JobSteps, StepRecord, decode_steps_untrusted
 from coterie_protocols.scheduling.task import DoneRecord
 
 CONCURRENT_FETCHES_MAX: Final = 8
+RECORDS_BYTES_MAX: Final = DOCUMENT_BYTES_MAX
+"""The limit for one request. A fork chooses the number and size of its records, and anyone with a link can ask."""
+TOO_LARGE: Final = f"the summaries, annotations and test results of all jobs exceed {RECORDS_BYTES_MAX // 1024**2} MiB"
 WAIT_S: Final = 5.0
 """The timeout for fetching records from other peers. When it expires, the run is returned without those records."""
 
@@ -35,9 +39,13 @@ async def fetch_run_steps(
 async def fetch_records(
     results: Sequence[DoneRecord], blobs: Blobs, blob_fetcher: BlobFetcher, wait_s: float = WAIT_S
 ) -> list[tuple[JobSteps, ...] | str]:
-    """Return the step records of each result, or why they are unavailable. Each result must refer to some."""
+    """Return the step records of each result, or why they are unavailable. Each result must refer to some.
+
+    They are decoded up to RECORDS_BYTES_MAX, smallest first, so that one job cannot displace those of the others.
+    """
     records: list[tuple[JobSteps, ...] | str] = ["the peer that has them did not respond in time"] * len(results)
     limiter, deadline = trio.CapacityLimiter(CONCURRENT_FETCHES_MAX), trio.current_time() + wait_s
+    stored: list[tuple[int, int, Cid]] = []
 
     async def fetch(index: int, done: DoneRecord) -> None:
         assert done.op.steps is not None
@@ -46,13 +54,24 @@ async def fetch_records(
                 async with limiter:
                     await blob_fetcher.require((done.op.steps,), (done.header.author,))
             if blobs.has(done.op.steps):
-                records[index] = decode_steps_untrusted(blobs.read_bytes(done.op.steps))
-        except (UserError, BadMessage) as error:
+                stored.append((blobs.get_size(done.op.steps), index, done.op.steps))
+        except UserError as error:
             records[index] = str(error)
 
     async with trio.open_nursery() as nursery:
         for index, done in enumerate(results):
             nursery.start_soon(fetch, index, done)
+    total_bytes = 0
+    for size, index, blob in sorted(stored):
+        await trio.lowlevel.checkpoint()
+        total_bytes += size
+        try:
+            if total_bytes > RECORDS_BYTES_MAX:
+                records[index] = TOO_LARGE
+            elif blobs.has(blob):  # it may have been evicted meanwhile
+                records[index] = decode_steps_untrusted(blobs.read_bytes(blob))
+        except (UserError, BadMessage) as error:
+            records[index] = str(error)
     return records
 
 
