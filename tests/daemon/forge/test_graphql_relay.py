@@ -83,7 +83,11 @@ async def test_graphql_cannot_leave_the_repository(tmp_path):
         '{ organization(login: "acme") { id } }',
         '{ node(id: "otherI") { id } }',
         '{ nodes(ids: ["otherI"]) { id } }',
-        f"{{ {OWN} {{ id: tempCloneToken }} }}",
+        *(
+            f"{{ {OWN} {{ id: {name} }} }}"
+            for name in ("tempCloneToken", "mirrorUrl", "viewerPossibleCommitEmails", "viewerAddedLater")
+        ),
+        f"{{ {OWN} {{ pullRequest(number: 2) {{ viewerMergeBodyText }} }} }}",
         f"{{ {OWN} {{ deployKeys(first: 1) {{ totalCount }} }} }}",
         f"{{ {OWN} {{ owner {{ ... on User {{ repositories(first: 1) {{ totalCount }} }} }} }} }}",
         f"{{ {OWN} {{ ...f owner {{ ...f }} }} }} fragment f on Repository {{ issues {{ totalCount }} }}",
@@ -231,6 +235,19 @@ async def test_gh_shows_why_a_request_is_denied(tmp_path, host, command, expecte
         result = await job.run_gh(command)
         assert job.gh.build_variables({"GH_TOKEN": "my-own", "GITHUB_TOKEN": TOKEN}, is_container=False) == {}
     assert (result.returncode, expected in result.stdout) == (1, True), result.stdout
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gh")
+@pytest.mark.parametrize(
+    ("scope", "command"),
+    [("issues", "issue list --search a"), ("pull-requests", "pr list --search a"), ("pull-requests", "pr status")],
+)
+async def test_gh_searches_with_the_permission_for_one_kind_of_item(tmp_path, scope, command):
+    async with open_job(tmp_path, {scope: "read", "contents": "read"}) as (job, received):
+        result = await job.run_gh(f"{command} --repo acme/app")
+    assert result.returncode == 0, result.stdout
+    assert any("search(" in request for request in received)
 
 
 async def test_a_commit_shows_only_the_pull_requests_of_its_own_repository(tmp_path):

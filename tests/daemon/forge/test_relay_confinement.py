@@ -1,9 +1,10 @@
 """Every listed route, with hostile values in each parameter, sends the credential only to the job's repository."""
 
+import hashlib
 import json
 import posixpath
 import re
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext
 from itertools import product
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -17,13 +18,17 @@ from coterie.forge.relay.api_routes import ROUTES, find_route
 from coterie.forge.relay.connection import RelayConnection
 from coterie.forge.relay.git_protocol import FLUSH, encode_line
 from coterie.forge.relay.grant import Grant
+from coterie.forge.relay.graphql_fields import _COMMIT_FIELDS, _LINK_SCOPES, _REPOSITORY_FIELDS
+from coterie.forge.relay.graphql_relay import MUTATIONS
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
 from coterie.runner.service.http import HttpRequest
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from support.fake_forge import graph
 
 GITEA = Host("forge.test", "gitea", "https://forge.test", "https://forge.test/api/v1")
+GITHUB = parse_host("github.com", {})
 COMMIT, SLOT = "a" * 40, "{}"
 HOSTILE = (
     *("../../../../vault", "%2e%2e/%2e%2e/%2e%2e/vault", "..%2f..%2f..%2fvault", "..\\..\\..\\vault", " .. / .. / .. "),
@@ -112,12 +117,37 @@ def assert_confined(host, request, call):
     assert not re.match(r"/(?:hooks|compare/.*:)", path.removeprefix(prefix)), call
 
 
+@asynccontextmanager
+async def open_connection(directory, host, answer, permissions=WRITE_ALL):
+    """Yield a job's connection, and the requests that the forge receives. `answer` returns the JSON for each."""
+    received = []
+
+    def respond(request):
+        received.append(request)
+        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(answer(request)).encode()))
+
+    async def ignore(*_):
+        pass
+
+    repository = Repository("id", "acme/app", "added", "git", "acme/app", default_branch="main")
+    credential = Token("credential", "the test")
+    grant = Grant(repository, f"{host.web}/acme/app", directory, host, credential, permissions, "job", *[ignore] * 3)
+    async with httpx.AsyncClient(trust_env=False, verify=False, transport=httpx.MockTransport(respond)) as http:
+        connection = RelayConnection(RefRules(grant, http, directory), lambda: True)
+        async with connection._resources:
+            yield connection, received
+
+
+def answer_rest(request):
+    return [] if request.method == "GET" and LISTS.fullmatch(request.url.path) else ANSWER
+
+
 @pytest.mark.parametrize(
     ("host", "values"),
     [
         pytest.param(GITEA, (*HOSTILE[:2], HOSTILE[5]), id="quick"),
         pytest.param(GITEA, HOSTILE, id="gitea", marks=pytest.mark.nightly),
-        pytest.param(parse_host("github.com", {}), HOSTILE, id="github", marks=pytest.mark.nightly),
+        pytest.param(GITHUB, HOSTILE, id="github", marks=pytest.mark.nightly),
     ],
 )
 async def test_no_parameter_of_any_route_leads_out_of_the_repository(
@@ -128,22 +158,8 @@ async def test_no_parameter_of_any_route_leads_out_of_the_repository(
     copy = SimpleNamespace(**{name: AsyncMock(return_value=value) for name, value in results.items()})
     copy.peel = AsyncMock(side_effect=lambda update: update)
     monkeypatch.setattr(RefRules, "open_copy", lambda _: nullcontext(copy))  # it accepts every name
-    received = []
-
-    def respond(request):
-        received.append(request)
-        answer = [] if request.method == "GET" and LISTS.fullmatch(request.url.path) else ANSWER
-        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(answer).encode()))
-
-    async def ignore(*_):
-        pass
-
-    repository = Repository("id", "acme/app", "added", "git", "acme/app", default_branch="main")
-    credential = Token("credential", "the test")
-    grant = Grant(repository, f"{host.web}/acme/app", tmp_path, host, credential, WRITE_ALL, "job", *[ignore] * 3)
     forwarded = set()
-    async with httpx.AsyncClient(trust_env=False, verify=False, transport=httpx.MockTransport(respond)) as http:
-        connection = RelayConnection(RefRules(grant, http, tmp_path), lambda: True)
+    async with open_connection(tmp_path, host, answer_rest) as (connection, received):
         for route in ROUTES:
             calls = [
                 *generate_calls(route, values),
@@ -165,5 +181,90 @@ async def test_no_parameter_of_any_route_leads_out_of_the_repository(
                 if request.url.path != "/acme/app.git/git-receive-pack":
                     assert_confined(host, request, command)
             received.clear()
-        await connection._resources.aclose()
     assert {route for route in ROUTES if route.kind != "lookup" or host is GITEA} <= forwarded
+
+
+CONTENT = b"content"
+OID = hashlib.sha256(CONTENT).hexdigest()
+
+
+def generate_lfs_calls():
+    """Yield the method, path and body of each ordinary call, and of calls with one hostile value."""
+    for value, template, method in product(
+        (OID, *HOSTILE), ("objects/{}", f"objects/{OID}/{{}}", "{}/objects/batch", "{}"), ("GET", "PUT", "POST")
+    ):
+        yield method, f"/acme/app.git/info/lfs/{template.format(value)}", CONTENT
+    for value, operation in product((OID, *HOSTILE), ("download", "upload")):
+        item = {"oid": OID, "size": len(CONTENT)}
+        for fields in (
+            {"objects": [item | {"oid": value}]},
+            {"objects": [item | {"Oid": value}]},
+            {"ref": {"name": value}},
+        ):
+            body = json.dumps({"operation": operation, "Operation": "upload", "objects": [item]} | fields).encode()
+            for repository in ("app", f"app/{value}", "vault"):
+                yield "POST", f"/acme/{repository}.git/info/lfs/objects/batch", body
+    yield "POST", "/acme/app.git/info/lfs/verify", b"{}"
+
+
+@pytest.mark.parametrize(("host", "level"), list(product((GITEA, GITHUB), ("read", "write"))))
+async def test_no_lfs_request_leads_out_of_the_repository(tmp_path, host, level):
+    answer, methods = {"objects": [{"oid": OID, "actions": {"upload": {"href": host.web}}}]}, set()
+    async with open_connection(tmp_path, host, lambda _: answer, {"contents": level}) as (connection, received):
+        for call in generate_lfs_calls():
+            await connection._handle(HttpRequest(*call[:2], {}, HEADERS, stream_body(call[2])).with_query("ref=.."))
+            for request in (request for request in received if "authorization" in request.headers):
+                path = str(request.url).removeprefix(f"{host.web}/acme/app.git/info/lfs/")
+                assert re.fullmatch(rf"verify|objects/(?:batch|{OID}(?:/\d+)?)", path), call
+                methods.add(request.method)
+                if path == "objects/batch":
+                    batch = json.loads(request.content)
+                    assert batch.keys() <= {"operation", "objects", "ref"}, call
+                    assert batch["objects"] == [{"oid": OID, "size": len(CONTENT)}], call
+                    # Gitea would attach an object of another repository without receiving its content.
+                    may_upload = level == "write" and (host is GITHUB or call[0] == "PUT")
+                    assert batch["operation"] == "download" or may_upload, call
+            received.clear()
+    assert methods == {"GET", "POST", *(["PUT"] if level == "write" else [])}
+
+
+def answer_graphql(request):
+    if request.url.path != "/graphql":
+        return answer_rest(request)
+    return graph.answer(**json.loads(request.content))
+
+
+async def is_forwarded(connection, received, query):
+    """Return whether the forge receives the job's document. The relay's own lookups have a variable."""
+    received.clear()
+    body = stream_body(json.dumps({"query": query}).encode())
+    await connection._handle(HttpRequest("POST", "/api/graphql", {}, HEADERS, body))
+    documents = (json.loads(request.content) for request in received if request.url.path == "/graphql")
+    return any(not document["variables"] for document in documents)
+
+
+async def test_no_mutation_changes_another_repository(tmp_path):
+    async with open_connection(tmp_path, GITHUB, answer_graphql) as (connection, received):
+        for name, mutation in MUTATIONS.items():
+            subject = "R" if "repository" in mutation.path else "IC" if "comment}" in mutation.path else "PR"
+            branches = 'headRefName: "topic", baseRefName: "main"' if name == "createPullRequest" else ""
+            own = f'{mutation.id_key}: "{subject}"'
+            for fields in (own, f'{mutation.id_key}: "other{subject}"', f'{own}, headRepositoryId: "otherR"'):
+                query = f"mutation {{ {name}(input: {{{fields}, {branches}}}) {{ clientMutationId }} }}"
+                assert await is_forwarded(connection, received, query) == (fields == own), query
+
+
+@pytest.mark.parametrize(
+    "parents", [[], pytest.param(list(_REPOSITORY_FIELDS), marks=pytest.mark.nightly)], ids=["quick", "all"]
+)
+async def test_no_graphql_link_reveals_more_than_a_name(tmp_path, parents):
+    """Every field that can lead to an account or another repository, directly and through each kind of fragment."""
+    private = ("email", "issues { totalCount }", 'repository(name: "vault") { id }', "nodes { repository { isEmpty } }")
+    async with open_connection(tmp_path, GITHUB, lambda _: {}) as (connection, received):
+        for parent, link, field in product(("pullRequest", *parents), _LINK_SCOPES, ("id", *private)):
+            shapes = (field, f"... on Node {{ alias: {field} }}", "...f")
+            selection = shapes[len(parent + link + field) % len(shapes)]
+            query = f'{{ repository(owner: "acme", name: "app") {{ {parent} {{ {link} {{ {selection} }} }} }} }}'
+            query += f" fragment f on Node {{ {field} }}"
+            is_commit_author = link == "author" and parent in _COMMIT_FIELDS  # a line of the commit, not an account
+            assert await is_forwarded(connection, received, query) == (field == "id") or is_commit_author, query

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import httpx
 import pytest
@@ -64,7 +65,7 @@ async def open_job(tmp_path, permissions, answers=ANSWERS, location="", **option
         body = answers.get(request.url.path.removeprefix(PREFIX), {})
         return httpx.Response(200, stream=httpx.ByteStream(json.dumps(body).encode()))
 
-    options |= {"host": HOST, "credential": "credential", "transport": httpx.MockTransport(respond)}
+    options = {"host": HOST, "credential": "credential", "transport": httpx.MockTransport(respond)} | options
     async with open_relayed_job(tmp_path, f"{HOST.web}/acme/app", permissions, **options) as job:
         yield job, received
 
@@ -101,9 +102,26 @@ async def test_reading_private_issues_and_pull_requests_needs_their_own_permissi
     assert counts == ({"issue": 10, "pull": 10} if visibility == "public" else {"issue": 8, "pull": 8, hidden: 0})
 
 
+@pytest.mark.parametrize(("scope", "own", "other"), [("issues", "issue", "pr"), ("pull-requests", "pr", "issue")])
+async def test_a_search_counts_only_the_kind_of_item_that_a_job_may_read(tmp_path, scope, own, other):
+    """The number of matches and the pages would reveal the text of the items that are removed from the answer."""
+    denied = ("", f"is:{other}", f"-is:{own}", f'"is:{own}"', f"(is:{own})", f"is:{own} TYPE:{other}")
+    async with open_job(tmp_path / "github", {scope: "read"}, visibility="private") as (job, received):
+        for words in (*denied, f"is:{own} is:open"):
+            query = f"{{ search(type: ISSUE, query: {json.dumps(f'repo:acme/app {words} x')}) {{ issueCount }} }}"
+            await job.call_api("POST", "/graphql", {"query": query})
+            assert bool(received) == (words not in denied), words
+    types, gitea = {"issue": "issues", "pr": "pulls"}, replace(HOST, kind="gitea")
+    async with open_job(tmp_path / "gitea", {scope: "read"}, visibility="private", host=gitea) as (job, received):
+        for query in ("q=x", "type=all&q=x", f"type={types[other]}&type={types[own]}&q=x"):
+            await job.call_api("GET", f"{PREFIX}/issues?{query}")
+            assert received.pop().url.params.multi_items() == [("q", "x"), ("type", types[own])]
+        assert (await job.call_api("GET", f"{PREFIX}/issues?type={types[other]}")).status_code == 403
+
+
 async def test_graphql_hides_the_kind_of_item_that_a_job_may_not_read(tmp_path):
     query = """{ repository(owner: "acme", name: "app") { issueOrPullRequest(number: 1) { ... on Comment { body } } }
-        search(type: ISSUE, query: "repo:acme/app") { edges { node { ... on Comment { body } } } } }"""
+        search(type: ISSUE, query: "repo:acme/app type:pr") { edges { node { ... on Comment { body } } } } }"""
     answers = {"/graphql": {"issueOrPullRequest": {"body": "SECRET", "coterieIsHidden": "Issue"}}}
     async with open_job(tmp_path, {"pull-requests": "read"}, answers, visibility="private") as (job, received):
         response = await job.call_api("POST", "/graphql", {"query": query})

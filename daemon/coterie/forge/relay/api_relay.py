@@ -18,7 +18,7 @@ from coterie.forge.relay.dependabot_rules import deny_to_dependabot
 from coterie.forge.relay.edit_recording import EditRecorder
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import MERGE_DENIED, RelayError, build_permission_error
-from coterie.forge.relay.issue_rules import authorize_issue_read
+from coterie.forge.relay.issue_rules import authorize_issue_read, restrict_issue_list
 from coterie.forge.relay.ref_names import find_own_branch
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
@@ -59,6 +59,7 @@ class ApiRelay:
         if route.level == "read":
             await answers.require_visible_parent(path)
             await authorize_issue_read(self.rules, path)
+            request = restrict_issue_list(grant, request, path)
         elif grant.host is not None and grant.host.kind != "github" and (asset := _ASSET.fullmatch(path)):
             path = await self._locate_asset(int(asset[1]))
         # A write to an issue is authorized by its item, and its answer may be a comment or a list of labels.

@@ -5,6 +5,7 @@ two scopes. In the *repository* scope, it may follow only fields that stay withi
 lead elsewhere opens the *identity* scope, in which only names and IDs can be read.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, get_args
@@ -74,7 +75,10 @@ _REPOSITORY_FIELDS: Final = {name: scopes for scopes, names in _FIELDS_BY_PERMIS
 """The fields that stay within the repository, each with the permissions of which it needs one."""
 _RELEASE_SCOPES: Final[Mapping[str, Scope]] = {"releases": "releases", "release": "release"}
 _COMMIT_FIELDS: Final = _split("history commit mergeCommit potentialMergeCommit tagCommit")
-_SECRET_VALUES: Final = _split("tempCloneToken")
+_SECRET_VALUE: Final = re.compile(
+    r"tempCloneToken|mirrorUrl|viewer(?!Can[A-Z]|(?:Permission|DidAuthor|HasReacted|DefaultMergeMethod)$).*"
+)
+"""The viewer is the credential's owner, whose email addresses are among the values of a repository."""
 _LINKS: Final = _split(
     "owner repository author user users assignees assignedActors assignableUsers suggestedActors "
     "headRef headRepository headRepositoryOwner mergedBy enabledBy reviewRequests creator"
@@ -171,7 +175,7 @@ class SelectionChecker:
             return "repository"
         elif name in _LINK_SCOPES:
             return _LINK_SCOPES[name]
-        elif name not in _SECRET_VALUES if is_value else name in _PAGING_FIELDS:
+        elif not _SECRET_VALUE.fullmatch(name) if is_value else name in _PAGING_FIELDS:
             return _enter_page(scope, name)
         raise build_unsupported_error(f"the field `{name}`")
 

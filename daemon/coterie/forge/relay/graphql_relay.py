@@ -28,6 +28,11 @@ _UNAMBIGUITY_RULES: Final[tuple[type[ASTValidationRule], ...]] = (
     *(graphql.UniqueFragmentNamesRule, graphql.KnownFragmentNamesRule, graphql.NoFragmentCyclesRule),
 )
 _SEARCH_SCOPE: Final = re.compile(r"\b(?:repo|org|user|owner|enterprise)\s*:", re.IGNORECASE)
+_SEARCH_KIND: Final = re.compile(r"\b(?:is|type)\s*:\W*(issue|pr|pull)")
+_KIND_QUALIFIERS: Final = {
+    "issue": re.compile("(?:is|type):issue"),
+    "pr": re.compile(r"(?:is|type):pr|review-requested:@?[\w-]+"),  # `gh pr status` has only the second
+}
 _LOCATE: Final = """query($id: ID!) { node(id: $id) {
   __typename
   ... on Repository { nameWithOwner }
@@ -174,6 +179,11 @@ class GraphQLRelay:
         is_confined = own in top_level.lower().split(" ") and len(_SEARCH_SCOPE.findall(query)) == 1
         if not is_confined or re.search(r'["()]', top_level) or re.search(r"\\|\b(?:OR|NOT)\b", query):
             raise build_unsupported_error(f"a search that has OR or NOT, or is not limited to `{own}`,")
+        if unreadable := self.rules.grant.unreadable_items:  # the number of matches would reveal their text
+            kind = "pr" if unreadable == "issues" else "issue"
+            has_kind = any(map(_KIND_QUALIFIERS[kind].fullmatch, top_level.lower().split(" ")))
+            if not has_kind or set(_SEARCH_KIND.findall(query.lower())) - {kind}:
+                raise RelayError(f"a search needs `is:{kind}`, or the permission `{unreadable}: read`")
 
     async def _locate(self, node_id: object) -> Mapping[str, Any]:
         """Return the type and number of a node. Raise RelayError unless it belongs to this repository."""

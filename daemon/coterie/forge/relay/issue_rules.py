@@ -3,10 +3,12 @@
 import re
 from collections.abc import Mapping
 from typing import Any, Final
+from urllib.parse import parse_qsl, urlencode
 
-from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.grant import Grant, RelayError
 from coterie.forge.relay.imitation import MARKER_PREFIX, RESERVED_COMMENT, reject_reserved_comment
 from coterie.forge.relay.ref_rules import RefRules
+from coterie.runner.service.http import HttpRequest
 
 _TARGET: Final = re.compile(r"/issues/(?:(\d+)|comments/(\d+))(/.*)?")
 
@@ -30,6 +32,20 @@ async def authorize_issue_read(rules: RefRules, path: str) -> None:
     if rules.grant.unreadable_items and (target := _TARGET.fullmatch(path)):
         number = target[1] or (await _fetch_comment(rules, target[2]))[0]
         rules.grant.require(await _fetch_scope(rules, number), "read")
+
+
+def restrict_issue_list(grant: Grant, request: HttpRequest, path: str) -> HttpRequest:
+    """Have Gitea list only the kind of item that the job may read. Raise RelayError if it asks for the other one.
+
+    Gitea's list can search, and the number of matches would reveal the text of the items that are filtered out.
+    """
+    if path != "/issues" or not grant.unreadable_items or grant.host is None or grant.host.kind == "github":
+        return request
+    readable, other = ("pulls", "issues") if grant.unreadable_items == "issues" else ("issues", "pulls")
+    if request.query.get("type") == other:
+        grant.require(grant.unreadable_items, "read")
+    parameters = [pair for pair in parse_qsl(request.raw_query, keep_blank_values=True) if pair[0] != "type"]
+    return request.with_query(urlencode([*parameters, ("type", readable)]))
 
 
 def get_item_scope(issue: Mapping[str, Any]) -> str:
