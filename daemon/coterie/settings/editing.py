@@ -29,7 +29,9 @@ def set_setting(path: Path, name: str, words: Sequence[str]) -> None:
         else:
             _write(path, name.split("."), values)
             return
-    raise errors[0]
+    if list(words) != ["null"]:
+        raise errors[0]
+    unset_setting(path, name)  # In a settings file, null selects the default.
 
 
 def set_settings(path: Path, section: str, entries: Mapping[str, object]) -> None:

@@ -85,3 +85,11 @@ def test_symlink_and_mode_are_preserved(path):
     link.symlink_to(path)
     set_setting(link, "slots", ["1"])
     assert (load_settings(path).slots, path.stat().st_mode & 0o777) == (1, 0o640)
+
+
+def test_null_restores_the_default_of_a_setting_that_takes_no_text(tmp_path):
+    path = tmp_path / "coterie.yaml"
+    path.write_text("slots: 1\ntransfer_bytes_per_s_max: 2MB\n")
+    for _ in range(2):
+        set_setting(path, "transfer_bytes_per_s_max", ["null"])
+        assert path.read_text() == "slots: 1\n"
