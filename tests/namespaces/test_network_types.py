@@ -170,7 +170,9 @@ def test_members_work_together_with_a_relay(internet: Internet, tmp_path: Path, 
     near = found(internet.add("near", near_kind))
     far = internet.add("far", far_kind, labels=["far"])
     if (near_kind, far_kind) not in DIRECT_PAIRS:
-        wait_for_fix(invite(near, far, "work"), r"add a relay on port 443 \(.*\); then run `coterie down` here")
+        wait_for_fix(
+            invite(near, far, "work"), r"add a relay on port 443 \(.*\); after adding it, run `coterie down` here"
+        )
         far.stop()
     relay = invite(near, internet.add("relay", "relay", **RELAY_SETTINGS), "observe")
     if near_kind != "public":

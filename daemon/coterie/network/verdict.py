@@ -62,6 +62,7 @@ def diagnose_paths(
         tuple(f"{entry.address}/p2p/{local_peer}" for entry in public),
         any(member.peer in relays for member in others),
         is_joining,
+        not is_joining and not report.connections.members and any(entry.source == "configured" for entry in public),
     )
     unreached = {entry.peer: entry for entry in report.connections.unreached}
     missing = find_missing_relays(report.connections.unreached)
@@ -157,7 +158,8 @@ def _diagnose_unreachable(report: NetworkReport) -> Trouble:
     if any(entry.source == "configured" for entry in report.addresses):
         return Trouble(
             "The address set in `announce` is unreachable.",
-            "check that the router forwards the port to this machine and that no firewall blocks it",
+            "check that the address is current; "
+            "then check that the router forwards the port to this machine and that no firewall blocks it",
         )
     public = _find_public_address(report)
     if public and public.source == "listened":
@@ -213,11 +215,13 @@ def _format_forwarding_hint(report: NetworkReport) -> str:
     host = next((ip for ip in local_ips if isinstance(ip, IPv4Address)), "this machine")
     port = _get_listen_port(report)
     hint = f"forward TCP port {port} on the router to {host}"
-    if report.nat and any(not endpoint.startswith("[") for endpoint in report.nat.observed):
+    has_peers = report.connections.members or report.connections.strangers or (report.dht and report.dht.peers)
+    if has_peers and report.nat and any(not endpoint.startswith("[") for endpoint in report.nat.observed):
         return hint  # Other peers see the router's address, and will find the forwarded port.
     public_ip = (report.public_ip.ipv4 if report.public_ip else None) or "PUBLIC_IP"
     local = f", /ip4/{host}/tcp/{port}" if isinstance(host, IPv4Address) else ""
-    return f"{hint}; then set `announce: [/ip4/{public_ip}/tcp/{port}{local}]`"
+    announce = f"announce: [/ip4/{public_ip}/tcp/{port}{local}]"
+    return f"{hint}; then set `{announce}`; then run `coterie restart`, and replace unused invitations"
 
 
 def _get_listen_port(report: NetworkReport) -> str:

@@ -94,10 +94,11 @@ def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = BAD
     lines = cli("network", "status").out.splitlines()
     assert lines[0] == "● Reachable only from the local network"
-    assert lines[-7:] == [
+    assert lines[-8:] == [
         "! The router 192.168.7.1 blocks inbound connections, and port mapping failed.",
         "  fix: forward TCP port 7411 on the router to 192.168.7.2;",
         "       then set `announce: [/ip4/PUBLIC_IP/tcp/7411, /ip4/192.168.7.2/tcp/7411]`;",
+        "       then run `coterie restart`, and replace unused invitations;",
         "       or enable UPnP;",
         '       or add a relay on port 443 (see "Run a relay" in docs/network.md)',
         "! No other member is connected.",

@@ -174,7 +174,7 @@ WITH_RELAY = make_report(LOCAL, relay=RelayReport(("12D3KooWRelay",), (), None))
         ),
         (NATED, [PRIVATE, REFUSED], False, "nothing listens at 9.9.9.1:7411", "run `coterie up` on bob"),
         (NATED, [REFUSED], True, "Connection refused", "allow TCP port 7411 in the firewall of bob"),
-        (NATED, [PUBLIC], True, TIMEOUT, "allow TCP port 7411 in the firewall of bob; if this network allows only web"),
+        (NATED, [PUBLIC], True, TIMEOUT, "allow TCP port 7411 in the firewall of bob; if its address has changed"),
         (NATED, [replace(PRIVATE, is_local=True)], True, TIMEOUT, "allow TCP port 7411 in the firewall of bob"),
         (NATED, [replace(PUBLIC, error="Network is unreachable")], True, "no route to", "if this network has a proxy"),
         (NATED, [PUBLIC, replace(PUBLIC, error="status 403", is_proxied=True)], True, "403", "add a relay on port 443"),
@@ -241,3 +241,59 @@ def test_proxy_is_blamed_only_for_its_own_errors() -> None:
 def test_machine_with_only_ipv6_is_not_told_to_forward_a_port(report: NetworkReport) -> None:
     (trouble,) = build_verdict(report, [BOB], "ME").troubles
     assert trouble.fix.startswith("allow TCP port 7411 in the firewalls of this machine and its router")
+
+
+SAME_RANGE = replace(PRIVATE, is_local=True)
+SAME_RANGE_ERRORS = pytest.mark.parametrize("error", ["Connection refused", "No route to host"])
+
+
+@SAME_RANGE_ERRORS
+@pytest.mark.parametrize("is_joining", [False, True])
+def test_address_in_the_local_range_may_be_on_another_network(error: str, is_joining: bool) -> None:
+    """Many homes use 192.168.1.0/24, so the device at a member's address may be unrelated."""
+    dials = {BOB: [replace(SAME_RANGE, error=error)]}
+    assert "if it is on another network, add a relay" in list_troubles(NATED, dials, is_joining)[-1]
+    hint = "if it is on another network, on bob, add /ip4/9.9.9.9/tcp/7411/p2p/ME to the `bootstrap`"
+    assert hint in list_troubles(make_report(GLOBAL, LOCAL), dials, is_joining)[-1]
+
+
+@SAME_RANGE_ERRORS
+def test_address_in_the_local_range_does_not_hide_a_public_one(error: str) -> None:
+    trouble = list_troubles(NATED, {BOB: [replace(SAME_RANGE, error=error), PUBLIC]})[-1]
+    assert "192.168.1.2:7411" in trouble
+    assert f"9.9.9.1:7411 failed: {TIMEOUT}" in trouble
+    assert "if its address has changed" in trouble
+    assert trouble.count("allow TCP port 7411") == 1
+
+
+@pytest.mark.parametrize("address", [LOOPBACK.address, IPV6.address])
+def test_unique_local_address_is_not_on_another_network(address: str) -> None:
+    dials = {BOB: [SAME_RANGE, DialReport(address, True, "Connection refused")]}
+    assert "another network" not in list_troubles(NATED, dials)[-1]
+
+
+@pytest.mark.parametrize(
+    "dial",
+    [ON_443, REFUSED, replace(ON_443, error="status 503, so it cannot reach that address", is_proxied=True)],
+)
+def test_public_address_may_have_changed(dial: DialReport) -> None:
+    moved = "if its address has changed, run "
+    assert moved + "`coterie network status` there" in list_troubles(NATED, {RELAY: [dial]})[-1]
+    assert moved + "`coterie down` here" in list_troubles(NATED, {RELAY: [dial]}, is_joining=True)[-1]
+
+
+def test_isolated_machine_doubts_the_address_in_announce() -> None:
+    announced = make_report(replace(GLOBAL, source="configured"), nat=REACHABLE)
+    assert "update `announce`" in list_troubles(announced, {BOB: [PRIVATE]})[-1]
+    assert "`announce`" not in list_troubles(make_report(GLOBAL), {BOB: [PRIVATE]})[-1]
+
+
+def test_forwarded_port_must_be_announced_if_no_peer_is_left_to_find_it() -> None:
+    report = make_report(LOCAL, nat=replace(UNREACHABLE, observed=("9.9.9.9:7411",)))
+    trouble = list_troubles(report, {BOB: [PRIVATE]})[0]
+    assert "then set `announce:" in trouble
+    assert "replace unused invitations" in trouble
+
+
+def test_relay_is_suggested_for_a_network_that_blocks_the_members_port() -> None:
+    assert "if this network allows only web traffic, add a relay" in list_troubles(NATED, {BOB: [PUBLIC]})[-1]
