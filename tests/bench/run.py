@@ -32,6 +32,7 @@ BENCHES: Final = {
     "status": "coterie status, wall-clock time",
     "idle": "an idle daemon",
     "traffic": "the network traffic of idle members",
+    "polling": "the network traffic of polling an unchanged repository",
     "append": "durable appends",
     "merge": "merging a remote log",
     "catchup": "catch-up sync",
@@ -69,8 +70,8 @@ BENCHES: Final = {
     "heap": "the Fibonacci heap against heapq",
 }
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
-TIMEOUT_FACTORS: Final = {"warm": 3}
-"""The benchmarks that need longer, because they write gigabytes."""
+TIMEOUT_FACTORS: Final = {"warm": 3, "traffic": 4, "polling": 2}
+"""The benchmarks that need longer, because they write gigabytes or wait for a steady state."""
 STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""
 

@@ -1,5 +1,6 @@
 """A coterie of real daemons on separate networks, some with public addresses and some behind NATs."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -38,7 +39,7 @@ class NamespaceCluster:
 
     def in_public(self, name: str, **settings: object) -> DaemonProcess:
         """Start a member with a public address."""
-        return self._member(name, self.public_machine(name), settings)
+        return self.start_member(name, self.public_machine(name), settings, {})
 
     def public_machine(self, name: str) -> Machine:
         """Create a machine with a public address."""
@@ -51,9 +52,12 @@ class NamespaceCluster:
         home = self._lab.switch(f"{name}s", f"192.168.{len(self.daemons)}.0/24")
         self._lab.router(f"{name}-box", outside=self._internet, inside=home, nat=nat)
         machine = self._lab.machine(name, home, delay_ms=line.delay_ms, loss=line.loss)
-        return self._member(name, machine, settings)
+        return self.start_member(name, machine, settings, {})
 
-    def _member(self, name: str, machine: Machine, settings: dict[str, object]) -> DaemonProcess:
+    def start_member(
+        self, name: str, machine: Machine, settings: Mapping[str, object], env: Mapping[str, str]
+    ) -> DaemonProcess:
+        """Start a member on an existing machine."""
         data_dir = self._folder / name
         if self.daemons:
             for other in self.daemons.values():
@@ -63,7 +67,7 @@ class NamespaceCluster:
             join(data_dir, invitation["token"], name, (), 2)
         else:
             init_coterie(data_dir, "scattered")
-        daemon = DaemonProcess(data_dir, LISTEN, machine.prefix, settings={**SETTINGS, **settings})
+        daemon = DaemonProcess(data_dir, LISTEN, machine.prefix, settings={**SETTINGS, **settings}, env=env)
         self.daemons[name], self.machines[name] = daemon, machine
         return daemon.start()
 
