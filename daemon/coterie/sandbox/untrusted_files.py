@@ -5,6 +5,7 @@ import shutil
 import stat
 import subprocess
 import sys
+import tempfile
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
@@ -44,6 +45,16 @@ def remove_tree(root: Path) -> None:
             _remove_by_force(root)
     else:
         _remove_by_force(root)
+
+
+@contextmanager
+def create_temporary_tree(parent: Path, prefix: str) -> Generator[Path]:
+    """Yield a new directory in `parent`. Unlike a TemporaryDirectory, it is removed however deep it has become."""
+    directory = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
+    try:
+        yield directory
+    finally:
+        remove_tree(directory)
 
 
 def is_small_tree(root: Path) -> bool:

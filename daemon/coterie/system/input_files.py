@@ -1,6 +1,7 @@
 """Reads files that the user specifies, including workflows, with helpful errors if they are missing or invalid."""
 
 import json
+import os
 import re
 import sys
 from functools import lru_cache
@@ -89,12 +90,13 @@ def read_workflow_text(path: Path) -> str:
 def read_workflow_in_tree(directory: Path, name: str) -> str | None:
     """Return the text of a workflow file in a tree, or None if it does not exist. Raise UserError if it is unreadable.
 
-    Return None for a path outside the tree. Otherwise a workflow could send any local file to other members.
+    Return None for a path that leads out of the tree, even through a symbolic link. Otherwise a workflow could send any
+    local file to other members, or have it quoted in an error.
     """
-    if name.startswith("/") or ".." in name.split("/"):
-        return None
     path = directory / name
-    return read_workflow_text(path) if path.is_file() else None
+    if name.startswith("/") or ".." in name.split("/") or not os.path.isfile(path):  # `Path.is_file` can raise
+        return None
+    return read_workflow_text(path) if path.resolve().is_relative_to(directory.resolve()) else None
 
 
 def is_engine_file(text: str) -> bool:

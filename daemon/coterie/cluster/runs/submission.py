@@ -1,7 +1,6 @@
 """Turns a submission request into a `Submit` op: plans the workflow and stores the plan."""
 
 import secrets
-import tempfile
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +18,7 @@ from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources, RemoteFinder
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.source.extraction import is_pack_only
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
@@ -168,8 +168,8 @@ class Submitter:
         sources = self.sources if authority.is_trusted else self.sources.for_untrusted()
         sources = sources.with_shared(find_shared if authority.reads_shared_actions else None, request.git)
         sources = replace(sources, commits=(commits := dict[str, str]()))
-        with tempfile.TemporaryDirectory(dir=self._work_dir) as staging_dir:
-            files = await load_called_workflows(request.text, request.files.get, sources, Path(staging_dir), log.info)
+        with create_temporary_tree(self._work_dir, "called-") as staging_dir:
+            files = await load_called_workflows(request.text, request.files.get, sources, staging_dir, log.info)
         return replace(request, files=files, git=request.git.with_called_commits(commits))
 
     @property

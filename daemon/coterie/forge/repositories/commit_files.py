@@ -1,6 +1,5 @@
 """Access to the files of one commit. The working tree is never read, since it may contain anything."""
 
-import tempfile
 from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
@@ -9,6 +8,7 @@ import structlog
 import trio
 
 from coterie.forge.repositories.git import GitRepository
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history
 from coterie.source.requirements import find_requirements
@@ -36,10 +36,10 @@ async def pack_commit(
 
     Raise UserError on failure.
     """
-    with tempfile.TemporaryDirectory(prefix="commit-", dir=out.parent) as temp_dir:
-        tree = Path(temp_dir) / "tree"
+    with create_temporary_tree(out.parent, "commit-") as temp_dir:
+        tree = temp_dir / "tree"
         tree.mkdir()
-        index = {"GIT_INDEX_FILE": str(Path(temp_dir) / "index")}
+        index = {"GIT_INDEX_FILE": str(temp_dir / "index")}
         await repository.run_git(f"--work-tree={tree}", "read-tree", commit, environ=index)
         await repository.run_git(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
         workflow_texts = (await read_workflow_files(repository, commit, workflow_dirs)).values()

@@ -1,8 +1,10 @@
 """Starts the workflows that an event triggers, and registers the default branch's workflows."""
 
+import errno
 import secrets
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
@@ -27,9 +29,11 @@ from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.peer.peer import Peer
+from coterie.peer.running_tasks import INTERNAL_ERROR_MESSAGE
 from coterie.ports.blobs import Blobs
 from coterie.source.git.repository_names import build_repository_facts
-from coterie.system.disk import DiskFailed
+from coterie.system.disk import DiskFailed, explain_os_error
+from coterie.system.exception_groups import find_user_error, flatten_exceptions, unwrap_single
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
@@ -49,6 +53,8 @@ COMMIT_EVENTS: Final = frozenset({"push", "pull_request", "pull_request_target",
 """A workflow that has no other triggers is not registered."""
 TRANSIENT_ERRORS: Final = (TryLater, DiskFailed, GitReadError)
 """Errors that may not recur on the next poll. Any other error is caused by the workflow itself."""
+_PATH_ERRNOS: Final = (errno.ENAMETOOLONG, errno.ELOOP, errno.ENOTDIR, errno.EISDIR, errno.EILSEQ, errno.E2BIG)
+"""The OS errors that the names in a commit can cause. The others are faults of this machine."""
 SUBJECT_CHARS_MAX: Final = 180
 VERSIONS_MAX: Final = 50
 """The number of earlier versions of an invalid workflow that are searched for a valid one."""
@@ -150,6 +156,10 @@ class CommitWorkflows:
 
     async def build_run(self, path: str, event: RepositoryEvent, earlier: int = 0) -> Submit:
         """Plan one workflow, of which `earlier` runs are planned but not submitted. Raise UserError on failure."""
+        with _contain_errors(path):
+            return await self._build_run(path, event, earlier)
+
+    async def _build_run(self, path: str, event: RepositoryEvent, earlier: int) -> Submit:
         files = await self.read_files(event.commit)
         if isinstance(error := _parse(path, files[path]), UserError):
             raise error.with_traceback(None)
@@ -257,14 +267,15 @@ class CommitWorkflows:
             names.add(name)
             request = self.build_request(path, {**files, path: text}, event)
             try:
-                await registry.ensure_registered(
-                    name,
-                    replace(request, git=request.git | RunMetadata(repository_owner_id=owner_id).drop_empty()),
-                    await self._archive_commit(commit, event.ref),
-                    shared=is_shared,
-                    provenance=self.build_provenance(event),
-                    find_shared=self.subscription.find_shared,
-                )
+                with _contain_errors(path):
+                    await registry.ensure_registered(
+                        name,
+                        replace(request, git=request.git | RunMetadata(repository_owner_id=owner_id).drop_empty()),
+                        await self._archive_commit(commit, event.ref),
+                        shared=is_shared,
+                        provenance=self.build_provenance(event),
+                        find_shared=self.subscription.find_shared,
+                    )
             except TRANSIENT_ERRORS:
                 raise
             except NotAllowed as error:  # the first machine that watched the repository keeps its schedules
@@ -349,6 +360,23 @@ class CommitWorkflows:
             finally:
                 path.unlink(missing_ok=True)
         return self._archives[commit, ref]
+
+
+@contextmanager
+def _contain_errors(path: str) -> Generator[None]:
+    """Convert every exception to a UserError. A commit must not crash this poller, and each one that replaces it."""
+    try:
+        yield
+    except UserError:
+        raise
+    except Exception as error:
+        if user_error := find_user_error(error):
+            raise user_error from None
+        log.exception("cannot plan a workflow", workflow=path)
+        for inner in flatten_exceptions(error):
+            if isinstance(inner, OSError) and inner.errno not in _PATH_ERRNOS:
+                raise explain_os_error(inner) or TryLater(f"cannot plan {path}: {inner.strerror}") from error
+        raise UserError(INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(error)).__name__)) from error
 
 
 def _get_id(account: Json) -> str:

@@ -1,7 +1,6 @@
 """The daemon component for repositories: the commands, the three pollers and the webhook."""
 
 import os
-import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -47,6 +46,7 @@ from coterie.forge.sync.refresher import WorkflowRefresher
 from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
@@ -92,7 +92,7 @@ class RepositoryService:
         peer = starter.peer
         self._settings, self._peer, self._registry = settings, peer, starter.registry
         directory, rules = settings.data_dir, settings.rules
-        shutil.rmtree(starter.staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
+        remove_tree(starter.staging_dir)  # partial archives left by a killed daemon
         starter.staging_dir.mkdir(mode=0o700, parents=True)
         self.sync = RepositorySync(starter, settings.forge_lag_s)
         self.clients, self._mirrors = ForgeClients(environment, app=settings.app), Mirrors(directory / "mirrors")

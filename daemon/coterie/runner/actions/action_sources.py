@@ -42,9 +42,11 @@ RETENTION_S: Final = 30 * 24 * 3600.0
 """How long an unused commit is retained. Pruning runs when another commit of the same repository is fetched."""
 PUBLIC_HOSTS: Final = ("code.forgejo.org", "data.forgejo.org", "codeberg.org", "gitea.com")
 """The hosts that untrusted jobs may name in `uses`. Any other could be on this machine's own network."""
+FILE_NAME_BYTES_MAX: Final = 230
+"""Owners and refs become the names of files, which have at most 255 bytes including the affixes added here."""
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
-_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]+", re.ASCII)
-_REF: Final = re.compile(r"(?!-)[\w./+#-]+")
+_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,200}", re.ASCII)
+_REF: Final = re.compile(r"(?!-|\.\.?$)[\w./+#-]+")
 _NO_NETWORK: Final = re.compile(
     "Could not resolve|Couldn't connect|Failed to connect|Connection (?:refused|timed out|reset)|Network is unreachable"
     "|No route to host|git timed out after",
@@ -321,6 +323,8 @@ class ActionSources:
 def _check_name(action: RepositoryAction) -> None:
     if not (_NAME.fullmatch(action.owner) and _NAME.fullmatch(action.name) and _REF.fullmatch(action.ref)):
         raise ActionNotFound(f"Unable to resolve action `{action}`: invalid name")
+    if max(len(_get_owner_dir(action)), len(quote(action.ref, safe=""))) > FILE_NAME_BYTES_MAX:
+        raise ActionNotFound(f"Unable to resolve action `{action}`: its host or ref is too long")
 
 
 def _get_owner_dir(action: RepositoryAction) -> str:
