@@ -258,3 +258,15 @@ async def test_condas_records_stay_usable_without_their_logins(
     redacted = {text.replace("LOGIN", "").replace("TOKEN", "")[-199:] for text in CONDA_RECORDS.values()}
     assert redacted & set(harness.log.lines) == (set() if level == "landlock" else redacted)
     assert all(path.read_text() == f"{text}\n" for path, text in files.items())
+
+
+@pytest.mark.parametrize("level", ["bwrap", "landlock"])
+async def test_any_number_of_files_can_be_hidden(tmp_path: Path, home: Path, level: str) -> None:
+    """The list of their paths exceeds the size of a message to the fork server."""
+    (records := home / "miniconda3/conda-meta").mkdir(parents=True)
+    for number in range(400):
+        (records / f"{'package' * 25}-{number}.json").write_text('{"url": "https://me:s3cr3t@example.org/a.conda"}\n')
+    harness = make_harness(tmp_path, f"{home}/miniconda3/bin", level)
+    result = await harness.run_steps(f"- run: cat {records}/*-399.json || true")
+    assert result.status == "success", harness.log.text
+    assert "s3cr3t" not in harness.log.text

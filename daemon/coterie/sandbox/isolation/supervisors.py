@@ -1,15 +1,17 @@
 """Starts a supervisor for each job. This is the runner's client for `coterie.sandbox.processes.fork_server`."""
 
+import marshal
 import socket
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import trio
 
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.processes.connection import (
     SupervisorSocket,
+    create_memfd,
     has_exited_abnormally,
     start_interpreter,
     stop_interpreter,
@@ -60,10 +62,9 @@ class Supervisors:
             with exit_socket:
                 try:
                     with local_socket:
-                        with remote_socket, remote_exit_socket:
-                            descriptors = (remote_socket.fileno(), remote_exit_socket.fileno())
-                            request = ("supervise", id_, confinement.network_plan, confinement.to_arguments())
-                            await self._request(*request, descriptors=descriptors)
+                        with remote_socket, remote_exit_socket, _open_arguments(confinement) as arguments:
+                            descriptors = (remote_socket.fileno(), arguments.fileno(), remote_exit_socket.fileno())
+                            await self._request("supervise", id_, confinement.network_plan, descriptors=descriptors)
                         yield SupervisorSocket(name, local_socket)
                 finally:
                     with trio.CancelScope(shield=True):
@@ -102,3 +103,9 @@ class Supervisors:
 
     def _start(self) -> tuple[int, SupervisorSocket]:
         return start_interpreter("fork_server", new_spawner_id(self._prefix), self._niceness)
+
+
+def _open_arguments(confinement: Confinement) -> BinaryIO:
+    """Return a file with the arguments of `confine`. The paths to hide can exceed the size of a message."""
+    arguments: Any = confinement.to_arguments()
+    return open(create_memfd(marshal.dumps(arguments)), "rb")

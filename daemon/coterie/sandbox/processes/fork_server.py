@@ -2,9 +2,9 @@
 
 Descriptor 3 is a SOCK_SEQPACKET socket connected to the runner. Requests are marshaled tuples:
 
-- ("supervise", id, network, confinement): start a supervisor. `network` is a NetworkPlan or None, and `confinement`
-  holds the other arguments of `confine`. Two sockets are attached: one for the supervisor to serve, and one that is
-  closed when the supervisor and all its descendants are dead.
+- ("supervise", id, network): start a supervisor. `network` is a NetworkPlan or None. Three descriptors are attached:
+  the socket for the supervisor to serve, a file with the other arguments of `confine`, and a socket that is closed when
+  the supervisor and all its descendants are dead.
 - ("prepare", network): fork a spare supervisor, which sets up this network and waits for a "supervise" with the same.
 - ("kill", id): kill an unresponsive supervisor.
 
@@ -105,7 +105,7 @@ class ForkServer:
             self._kill_orphans()
 
     def _serve_request(self) -> bool:
-        ancillary_size = socket.CMSG_SPACE(2 * array.array("i").itemsize)
+        ancillary_size = socket.CMSG_SPACE(3 * array.array("i").itemsize)
         try:
             data, ancillary, _, _ = self._runner.recvmsg(MESSAGE_BYTES_MAX, ancillary_size, socket.MSG_CMSG_CLOEXEC)
         except ConnectionResetError:
@@ -113,10 +113,11 @@ class ForkServer:
         if not data:
             return False
         match marshal.loads(data):
-            case ("supervise", id_, network, confinement):
-                control, self._exit_sockets[id_] = array.array("i", ancillary[0][2])
-                self._supervisors[self._start_supervisor(network, marshal.dumps(confinement), control)] = id_
+            case ("supervise", id_, network):
+                control, arguments, self._exit_sockets[id_] = array.array("i", ancillary[0][2])
+                self._supervisors[self._start_supervisor(network, control, arguments)] = id_
                 os.close(control)
+                os.close(arguments)
             case ("prepare", network):
                 if self._spare is None or self._spare[0] != network:
                     self._discard_spare()
@@ -128,15 +129,15 @@ class ForkServer:
                 raise ValueError(f"unknown request: {request!r}")
         return True
 
-    def _start_supervisor(self, network: NetworkPlan | None, confinement: bytes, control: int) -> int:
+    def _start_supervisor(self, network: NetworkPlan | None, control: int, arguments: int) -> int:
         """Give a job to the spare supervisor if its network matches, or else to a new one. Return its PID."""
         if self._spare is not None and self._spare[0] == network:
             (_, pid, channel), self._spare = self._spare, None
         else:
             pid, channel = _fork_supervisor(network)
-        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [control]))]
+        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [control, arguments]))]
         try:
-            channel.sendmsg([confinement], rights)
+            channel.sendmsg([b"job"], rights)
         except (BrokenPipeError, ConnectionResetError):
             return pid  # it was killed, which the runner notices when `control` is closed
         finally:
@@ -211,16 +212,18 @@ def _supervise(channel: int, network: NetworkPlan | None) -> None:
                 shifted_root = create_shifted_root(network[-1])
         except OSError as error:
             failure = error
-        data, ancillary, _, _ = engine.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(array.array("i").itemsize))
+        data, ancillary, _, _ = engine.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(2 * array.array("i").itemsize))
         if not data:
             return
-        [control] = array.array("i", ancillary[0][2])
+        control, arguments = array.array("i", ancillary[0][2])
+        with open(arguments, "rb") as file:
+            confinement = marshal.loads(file.read())
         os.dup2(control, ENGINE_FD, inheritable=False)
         os.close(control)
         try:
             if failure is not None:
                 raise failure
-            limits = confine(private_network, shifted_root, *marshal.loads(data))
+            limits = confine(private_network, shifted_root, *confinement)
             deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
             engine.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
