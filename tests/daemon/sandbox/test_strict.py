@@ -348,6 +348,26 @@ def test_any_system_file_with_a_login_is_hidden(tmp_path: Path) -> None:
     assert files.keys() & found == {name for name, text in files.items() if text in logins}
 
 
+def test_links_in_the_systems_settings_are_followed_to_visible_files(tmp_path: Path) -> None:
+    targets = ("shown/file", "shown/directory/file", "shown/indirect", "shown/program", "unseen/file")
+    write_files(tmp_path, dict.fromkeys(targets, "GH_TOKEN=0123456789"))
+    links = {
+        "skeleton/etc/file": "shown/file",
+        "skeleton/etc/directory": "shown/directory",
+        "shown/directory/link": "shown/indirect",
+        "shown/directory/loop": "shown/directory",
+        "skeleton/etc/alternatives/program": "shown/program",
+        "skeleton/etc/unseen": "unseen",
+        "skeleton/etc/dangling": "shown/missing",
+    }
+    for link, target in links.items():
+        (tmp_path / link).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / link).symlink_to(tmp_path / target)
+    confinement = Confinement(skeleton_dir=f"{tmp_path}/skeleton", shown=(f"{tmp_path}/shown",), is_strict=True)
+    found = token_files.find_token_files(IsolationSettings(), confinement, "")
+    assert [target for target in targets if str(tmp_path / target) in found] == list(targets[:3])
+
+
 async def test_the_proxys_credentials_are_withheld_unless_the_owner_lists_them(tmp_path: Path) -> None:
     proxies = {"HTTPS_PROXY": "http://al:p/s@s@p.test:3128", "http_proxy": "bo:pw@p.test", "ALL_PROXY": "cy:pw@p.test"}
     harness = make_harness(tmp_path, env={"PATH": SEARCH_PATH, **proxies}, env_patterns=("ALL_*",), isolation=OFFLINE)

@@ -14,6 +14,7 @@ from typing import Final
 from coterie.sandbox.isolation.conda_logins import CACHED_FILES_MAX, list_conda_files_with_logins
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
 from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchain_dirs, find_toolchains, get_user_homes
+from coterie.sandbox.processes.masking import PROGRAM_DIRS
 
 SETTINGS_BYTES_MAX: Final = 1024 * 1024
 """A larger file is hidden without being read."""
@@ -71,6 +72,8 @@ _SYSTEM_FILES: Final = {
     "etc/maven/settings.xml": _MAVEN_LOGIN,
 }
 _SYSTEM_PREFIXES: Final = frozenset({"/", "/usr", "/usr/local"})
+_PROGRAM_LINK_DIRS: Final = frozenset({"alternatives", "profiles"})
+"""The links in these directories of /etc lead to whole installations, on Debian and on NixOS."""
 _GIT_FILES: Final = {"config": _GIT_LOGIN, "config.worktree": _GIT_LOGIN, "FETCH_HEAD": _LOGIN_IN_URL}
 _GIT_CONTENT_DIRS: Final = ("objects", "refs", "hooks", "lfs")
 
@@ -87,7 +90,7 @@ def find_token_files(settings: IsolationSettings, confinement: Confinement, sear
         for top in {"", confinement.skeleton_dir}:
             for prefix in _SYSTEM_PREFIXES:
                 known = _list_token_files(top + prefix, _SYSTEM_FILES)
-                others = _list_settings_with_logins(os.path.join(top + prefix, "etc"))
+                others = _list_settings_with_logins(os.path.join(top + prefix, "etc"), confinement.shown)
                 found.update(file.removeprefix(top) for file in (*known, *others))
     listed = set[str]() if confinement.is_strict else set(map(os.path.realpath, settings.shown))
     listed_records = tuple(f"{path}/" for path in listed if os.path.basename(path) in ("conda-meta", "pkgs"))
@@ -149,15 +152,27 @@ def _list_token_files(installation: str, patterns: Mapping[str, re.Pattern[str]]
             yield from (file for file in files if _contains(file, pattern))
 
 
-def _list_settings_with_logins(directory: str) -> Iterator[str]:
-    """Yield the files with a login anywhere in a directory of settings. Large files are databases, and are skipped."""
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            with suppress(OSError):  # a job cannot read it either
-                status = os.lstat(file := f"{parent}/{name}")
-                is_small_file = stat.S_ISREG(status.st_mode) and status.st_size <= SETTINGS_BYTES_MAX
-                if is_small_file and _search(file, _WRITTEN_LOGIN, status.st_ino, status.st_size, status.st_ctime_ns):
-                    yield file
+def _list_settings_with_logins(directory: str, shown: Iterable[str]) -> Iterator[str]:
+    """Yield the files with a login anywhere in a directory of settings, or behind those of its links that a job sees.
+
+    Large files are databases, and are skipped.
+    """
+    visible = tuple(f"{path}/" for path in (*PROGRAM_DIRS, *shown))
+    pending, seen = [os.path.realpath(directory)], set[str]()
+    while pending:
+        if (path := pending.pop()) in seen:
+            continue
+        seen.add(path)
+        with suppress(OSError):  # a job cannot read it either
+            status = os.lstat(path)
+            if stat.S_ISLNK(status.st_mode):
+                is_followed = _PROGRAM_LINK_DIRS.isdisjoint(path.split("/"))
+                if is_followed and f"{(target := os.path.realpath(path))}/".startswith(visible):
+                    pending.append(target)
+            elif stat.S_ISDIR(status.st_mode):
+                pending += (f"{path}/{name}" for name in os.listdir(path))
+            elif status.st_size <= SETTINGS_BYTES_MAX and _contains(path, _WRITTEN_LOGIN):
+                yield path
 
 
 def _list_git_files_with_logins(git_dir: str) -> Iterator[str]:
