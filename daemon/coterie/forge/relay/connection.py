@@ -27,7 +27,7 @@ from coterie.forge.repositories.forge_queries import fetch_status
 from coterie.forge.responses import ApiError, is_denied
 from coterie.forge.shared_actions import is_shared_with
 from coterie.ports.relay import API_PATH, REPOSITORY_PATH, SHARED_PATH
-from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection
+from coterie.runner.service.http import HttpRequest, Response, build_json_response
 from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -50,7 +50,7 @@ class RelayConnection:
 
     async def serve(self, stream: trio.abc.Stream) -> None:
         async with self._resources:
-            await serve_connection(stream, self._handle)
+            await self.rules.grant.connections.serve(stream, self._handle)
 
     async def _handle(self, request: HttpRequest) -> Response:
         await self._resources.aclose()  # those of the previous response

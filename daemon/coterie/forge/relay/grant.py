@@ -12,7 +12,7 @@ from typing import Final, Literal
 from coterie.forge.hosts import Host
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.tokens import Token
-from coterie.runner.service.http import HttpRequest
+from coterie.runner.service.http import HttpRequest, JobConnections
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
@@ -82,6 +82,7 @@ class Grant:
     reports_redirects: bool = True
     """Whether the job's JavaScript actions send REDIRECT_HEADER, which those of earlier releases do not."""
     created_commits: CreatedCommits = field(default_factory=CreatedCommits)
+    connections: JobConnections = field(default_factory=JobConnections)
 
     def is_presented(self, request: HttpRequest) -> bool:
         """Return whether a request carries the job's token, as a bearer token, user name or password."""

@@ -33,6 +33,7 @@ from coterie.forge.write_budget import WriteBudgets
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
+from coterie.runner.service.http import JobConnections
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.disk import make_private_dir
 from coterie_protocols.bounded_cache import BoundedCache
@@ -55,7 +56,7 @@ CLAIM_WAIT_S_MAX: Final = 10.0
 """A job can connect before its claim has reached this member."""
 REVOKE_S_MAX: Final = 5.0
 JOBS_MAX: Final = 1024
-"""The number of jobs whose commits are remembered."""
+"""The number of jobs whose commits and connections are remembered."""
 NO_ACCESS: Final = "it does not issue job tokens for this repository"
 
 log = structlog.get_logger(__name__)
@@ -73,7 +74,9 @@ class RelayServer:
     app: AppKey | None = None
     budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _quota: JobQuota = field(default_factory=JobQuota)
-    _created: BoundedCache[str, CreatedCommits] = field(default_factory=lambda: BoundedCache(JOBS_MAX))
+    _jobs: BoundedCache[str, tuple[CreatedCommits, JobConnections]] = field(
+        default_factory=lambda: BoundedCache(JOBS_MAX)
+    )
 
     def __post_init__(self) -> None:
         if self.staging_dir.exists():
@@ -137,13 +140,16 @@ class RelayServer:
         pushes = PushRecorder(self.peer, repository.id, self._build_guard(access, run, git.actor))
         record_edit = partial(record_job_edit, self.peer, repository.id)
         recorders = pushes.record, record_edit, pushes.withdraw, pushes.require_no_loop
+        created, connections = self._jobs.get(request.claim) or self._jobs.put(
+            request.claim, (CreatedCommits(), JobConnections())
+        )
         if request.is_supplied:
             is_directory = access.url.startswith("/")
             url = await GitRepository(access.git_dir).read_origin_url() if is_directory else access.url
             if authority.token != "read" and url.startswith(("http://", "https://")):
                 url = _strip_credentials(url)
                 grant = Grant(repository, url, access.git_dir, None, None, {}, request.token, *recorders)
-                return replace(grant, is_supplied=True), pushes
+                return replace(grant, is_supplied=True, connections=connections), pushes
         if not access.allows_job_token or (request.is_supplied and not access.url.startswith("/")):
             raise RelayError(NO_ACCESS)
         default = authority.get_default_permissions(repository.default_permissions)
@@ -157,7 +163,8 @@ class RelayServer:
             reads_shared_actions=authority.reads_shared_actions,
             is_dependabot=authority.origin == "dependabot",
             reports_redirects=request.reports_redirects,
-            created_commits=self._created.get(request.claim) or self._created.put(request.claim, CreatedCommits()),
+            created_commits=created,
+            connections=connections,
         )
         return grant, pushes
 

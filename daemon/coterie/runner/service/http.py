@@ -18,6 +18,8 @@ UNTRUSTED_CONNECTIONS_MAX: Final = 64
 UNTRUSTED_CONNECTION_S_MAX: Final = 30.0
 JOB_CONNECTIONS_MAX: Final = 128
 """The limit for each port or socket that a job is given. Each connection uses one of the daemon's descriptors."""
+KEPT_ALIVE_MAX: Final = 8
+"""While a job has more connections to one server, each is closed after its response."""
 
 
 class ToolkitHttpError(Exception):
@@ -123,6 +125,23 @@ async def serve_job(listener: trio.SocketListener, serve: Callable[[trio.SocketS
     await trio.serve_listeners(serve_and_release, [_LimitedListener(listener, slots)])
 
 
+@dataclass(slots=True)
+class JobConnections:
+    """The connections of one job to one server.
+
+    Their number is limited, so the idle connections of a client's pool could otherwise block its waiting ones.
+    """
+
+    _count: int = 0
+
+    async def serve(self, stream: trio.abc.Stream, handler: RequestHandler) -> None:
+        self._count += 1
+        try:
+            await serve_connection(stream, handler, lambda: self._count <= KEPT_ALIVE_MAX)
+        finally:
+            self._count -= 1
+
+
 async def serve_untrusted(
     listeners: list[trio.SocketListener],
     handler: RequestHandler,
@@ -160,7 +179,9 @@ async def serve_untrusted(
     await trio.serve_listeners(serve, listeners)
 
 
-async def serve_connection(stream: trio.abc.Stream, handler: RequestHandler) -> None:
+async def serve_connection(
+    stream: trio.abc.Stream, handler: RequestHandler, keeps_alive: Callable[[], bool] = lambda: True
+) -> None:
     """Serve the requests of one connection until the client closes it or violates the protocol.
 
     Invalid input closes only this connection.
@@ -173,7 +194,7 @@ async def serve_connection(stream: trio.abc.Stream, handler: RequestHandler) -> 
                     event = await _receive_event(connection, stream)
                 if not isinstance(event, h11.Request):
                     return
-                await _handle_request(connection, stream, event, handler)
+                await _handle_request(connection, stream, event, handler, keeps_alive)
                 if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
                     return
                 connection.start_next_cycle()
@@ -203,7 +224,11 @@ async def _iter_body(connection: h11.Connection, stream: trio.abc.Stream) -> Asy
 
 
 async def _handle_request(
-    connection: h11.Connection, stream: trio.abc.Stream, event: h11.Request, handler: RequestHandler
+    connection: h11.Connection,
+    stream: trio.abc.Stream,
+    event: h11.Request,
+    handler: RequestHandler,
+    keeps_alive: Callable[[], bool],
 ) -> None:
     try:
         target = urlsplit(event.target.decode("ascii", "replace"))
@@ -221,6 +246,8 @@ async def _handle_request(
     try:
         async for _ in body:  # drain the unread body
             pass
+        if not keeps_alive():
+            response = replace(response, headers={**response.headers, "connection": "close"})
         await _send_response(connection, stream, request, response)
     finally:
         response.on_close()

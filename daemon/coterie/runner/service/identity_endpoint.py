@@ -11,7 +11,7 @@ import trio
 from coterie.ports.relay import NO_IDENTITY, IdentitySource, find_audience_problem
 from coterie.runner.output.masks import Masker
 from coterie.runner.service.gateway import Gateway
-from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection, serve_job
+from coterie.runner.service.http import HttpRequest, JobConnections, Response, build_json_response, serve_job
 from coterie.runner.service.service import LOOPBACK
 from coterie_protocols.errors import TryLater, UserError
 
@@ -28,10 +28,11 @@ class _Endpoint:
     write: Callable[[str], None]
     credential: str = field(default_factory=lambda: secrets.token_hex(32), repr=False)
     _requests: int = 0
+    _connections: JobConnections = field(default_factory=JobConnections)
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        await serve_connection(stream, self._handle)
+        await self._connections.serve(stream, self._handle)
 
     async def _handle(self, request: HttpRequest) -> Response:
         scheme, _, presented = request.headers.get("authorization", "").partition(" ")

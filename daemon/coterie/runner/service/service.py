@@ -22,10 +22,10 @@ from coterie.runner.service.cache_pack import Pack
 from coterie.runner.service.cache_service import REST_PREFIX, CacheService
 from coterie.runner.service.http import (
     HttpRequest,
+    JobConnections,
     Response,
     ToolkitHttpError,
     build_json_response,
-    serve_connection,
     serve_job,
 )
 from coterie.runner.service.protobuf_calls import PROTOBUF, encode_response, read_call_untrusted
@@ -157,6 +157,7 @@ class ToolkitService:
 class _Routes:
     def __init__(self, artifacts: ArtifactService, caches: CacheService, storage: Storage, token: str) -> None:
         self._storage, self._caches = storage, caches
+        self._connections = JobConnections()
         self._authorization = f"Bearer {token}".encode()
         self._calls: Mapping[str, _Call] = {
             "ArtifactService/CreateArtifact": artifacts.create_artifact,
@@ -170,7 +171,7 @@ class _Routes:
         }
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        await serve_connection(stream, self._dispatch)
+        await self._connections.serve(stream, self._dispatch)
 
     async def _dispatch(self, request: HttpRequest) -> Response:
         try:
