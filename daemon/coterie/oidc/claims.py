@@ -73,7 +73,7 @@ def require_eligible_run(replica: Replica, run: Run) -> Repository:
 
 def _require_authority(authority: JobAuthority) -> None:
     # A token without a branch in its subject would not be harmless, because verifiers also match on other claims.
-    if authority.token != "default":
+    if not authority.gets_identity_tokens:
         raise NotAllowed(f"only trusted commits that a poller fetched get one (this run: {authority.describe()})")
 
 

@@ -35,6 +35,8 @@ CACHE_WRITING_EVENTS: Final = frozenset(
     | {"workflow_call"}  # a reusable workflow that a user runs directly
 )
 """The events that save caches on the default branch. An outsider can influence the others."""
+PRIVILEGED_EVENTS: Final = frozenset({"pull_request_target", "workflow_run"})
+"""The events with which a fork or Dependabot starts a trusted workflow."""
 
 SHADOW_CONDITION: Final = "!'shadow run'"
 """The `if` of the jobs that a shadow run skips. It differs from a workflow's own `false` in every release."""
@@ -79,6 +81,11 @@ class JobAuthority:
         """Whether the run can use the private actions and workflows that are shared with its repository."""
         return self.origin != "fork"
 
+    @property
+    def gets_identity_tokens(self) -> bool:
+        """Whether the trigger allows OpenID Connect tokens."""
+        return self.token == "default"
+
     def allows_secrets(self, scope: str) -> bool:
         """Return whether the run can read the shared secrets of an environment, of "" or of DEPENDABOT_SCOPE."""
         if self.is_shadow:
@@ -102,6 +109,8 @@ class JobAuthority:
         return get_default_permissions(level if self.is_trusted else "read")
 
     def limit_permissions(self, permissions: Permissions) -> Permissions:
+        if not self.gets_identity_tokens:
+            permissions = {scope: level for scope, level in permissions.items() if scope != "id-token"}
         return intersect_permissions(permissions, READ_ALL) if self.token == "read" else permissions
 
     def limit_cache_access(self, access: CacheAccess) -> CacheAccess:
@@ -296,7 +305,7 @@ def _list_cache_scopes(git: RunMetadata, refs: tuple[str, ...]) -> tuple[str, ..
 
 
 def _is_low_trust(event: str, git: RunMetadata) -> bool:
-    """Return whether a run processes an outsider's input with the authority of the default branch."""
+    """Return whether an outsider can influence what a run would save. A registered workflow can have any ref."""
     if event in CACHE_WRITING_EVENTS or git.has_uncommitted_changes:
         return False
-    return event == "pull_request_target" or git.ref == f"refs/heads/{git.default_branch or git.ref_name}"
+    return event in PRIVILEGED_EVENTS or git.ref == f"refs/heads/{git.default_branch or git.ref_name}"

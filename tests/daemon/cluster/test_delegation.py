@@ -9,6 +9,7 @@ from trio.testing import MockClock
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import SecretsMissing
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
+from coterie.runner.built_in.fork_checkout import selects_dependabot
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, find_op_error
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Submit, TriggerKey
@@ -177,6 +178,19 @@ async def test_a_workflow_run_names_the_member_that_reran(tmp_path: Path, autoju
         for run, name in ((first, "eve"), (await rerun(admin, first), key(ADMIN).peer_id)):
             event = build_workflow_run_event("completed", runs.get(run), admin.read_plan(run), runs)["workflow_run"]
             assert (event["actor"]["login"], event["triggering_actor"]["login"]) == ("eve", name)
+
+
+@pytest.mark.parametrize("ref_name", ["", "main"])
+async def test_a_workflow_run_recognizes_dependabots_commit_under_another_name(
+    tmp_path: Path, autojump_clock: MockClock, ref_name: str
+) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    git = RunMetadata(sha="ab" * 20, ref_name=ref_name, dependabot_ref="refs/heads/dependabot/pip/trio-1")
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit(replace(PLAIN, git=git))
+        runs = admin.harness.peer_harness.replica.runs
+        event = build_workflow_run_event("requested", runs.get(run), admin.read_plan(run), runs)
+    assert selects_dependabot("workflow_run", event, git.sha)
 
 
 async def test_a_debug_rerun_is_denied_an_environment_with_rules_for_a_directory(

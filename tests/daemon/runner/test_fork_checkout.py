@@ -145,6 +145,13 @@ def test_dependabots_pull_request_is_recognized_by_its_author_until_it_is_merged
     assert not selects_dependabot(event, build_update(event, BUMP, is_merged=True), HEAD)
 
 
+@pytest.mark.parametrize("ref", [HEAD, BUMP, "refs/pull/1/head"])
+def test_a_merge_into_dependabots_branch_makes_no_update_trusted(ref: str) -> None:
+    payload = build_update("pull_request_target", BUMP, is_merged=True)
+    payload["pull_request"]["base"]["ref"] = "dependabot/pip/all"
+    assert selects_dependabot("pull_request_target", payload, ref)
+
+
 @pytest.mark.parametrize("event", ["pull_request", "pull_request_target"])
 @pytest.mark.parametrize("ref", [BUMP, f"refs/heads/{BUMP}", "refs/pull/1/head"])
 def test_the_refs_of_a_merged_update_give_the_merged_head(event: str, ref: str) -> None:
@@ -179,16 +186,18 @@ def test_dependabots_push_is_recognized_by_its_actor_except_on_the_default_branc
         ("pull_request_target", True, 0, True),
         ("pull_request_target", True, 60, False),
         ("workflow_run", False, 0, False),
+        ("workflow_run", None, 0, False),  # registered outside any repository
     ],
 )
 async def test_dependabots_commit_is_checked_out_only_on_request(
-    tmp_path: Path, event: str, is_fetched: bool, pause_s: int, is_allowed: bool
+    tmp_path: Path, event: str, is_fetched: bool | None, pause_s: int, is_allowed: bool
 ) -> None:
     harness = RunnerHarness(tmp_path)
     step = f"- uses: actions/checkout@v7\n  with: {{ref: {HEAD}, allow-unsafe-pr-checkout: {is_allowed}}}"
     task = harness.make_task(make_single_job_workflow(step), payload=build_update(event, BUMP))
     plan = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
-    git = plan.git.with_provenance(Provenance("r", "github", is_fetched=is_fetched)).with_pause(pause_s)
+    provenance = None if is_fetched is None else Provenance("r", "github", is_fetched=is_fetched)
+    git = plan.git.with_provenance(provenance).with_pause(pause_s)
     plan = replace(plan, event=event, git=git)
     await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
     assert ("without a source tree" if is_allowed else "refusing to check out Dependabot's code") in harness.log.text

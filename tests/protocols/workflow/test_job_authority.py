@@ -110,6 +110,20 @@ def test_each_trigger_has_its_own_authority(
     assert (list_secrets(authority), authority.token, scope, authority.origin) == (secrets, token, saves_in, origin)
 
 
+@pytest.mark.parametrize("trigger", [row[0] for row in TABLE])
+def test_only_a_job_that_can_get_an_identity_token_has_that_permission(trigger: Trigger) -> None:
+    for git in (trigger.git, debug(trigger.git)):
+        authority = trigger.derive(git)
+        assert ("id-token" in authority.limit_permissions(WRITE_ALL)) == (authority.is_fetched and authority.is_trusted)
+
+
+@pytest.mark.parametrize("event", ["pull_request_target", "workflow_run"])
+def test_a_privileged_event_saves_no_caches_wherever_its_workflow_comes_from(event: str) -> None:
+    for ref, provenance in product((MAIN, "refs/heads/fix", "refs/tags/v1", ""), (FETCHED, SUBMITTED, None)):
+        git = RunMetadata(ref=ref, default_branch="main").with_provenance(provenance)
+        assert derive_authority(event, {}, git).cache_access == {"restore"}, (ref, provenance)
+
+
 def call(git: RunMetadata) -> RunMetadata:
     caller = "on: push\njobs: {a: {uses: ./.github/workflows/b.yml, secrets: inherit}}"
     files = {"./.github/workflows/b.yml": "on: workflow_call\njobs: {b: {runs-on: x, steps: [{run: b}]}}"}

@@ -44,7 +44,8 @@ def build_workflow_run_event(
         "event": submission.event,
         "status": RUN_STATUSES[action],
         "conclusion": runs.get_conclusion(run) if action == "completed" else None,
-        "head_branch": git.head_ref or git.ref_name,
+        # The built-in checkout recognizes Dependabot's code by this name, whatever a submitter has called it.
+        "head_branch": git.dependabot_ref.removeprefix("refs/heads/") or git.head_ref or git.ref_name,
         "head_sha": head_sha,
         "head_commit": _find_head_commit(payload, head_sha) or {"id": head_sha, "message": git.title},
         "repository": repository,

@@ -145,8 +145,12 @@ def _refuse_untrusted_code(call: ActionCall, repository: str) -> None:
 
 
 def _excludes_dependabot(submission: Submission) -> bool:
-    """Return whether a run has more authority than Dependabot's code. A simulated pull request may be that code."""
-    return submission.git.provenance is not None and get_planned_authority(submission).is_trusted
+    """Return whether a run has more authority than Dependabot's code.
+
+    Outside a recorded repository, a pull request is simulated, and the user has chosen to run that code.
+    """
+    is_simulated = submission.event == "pull_request_target" and submission.git.provenance is None
+    return not is_simulated and get_planned_authority(submission).is_trusted
 
 
 def _select_token(call: ActionCall, url: str) -> str:

@@ -118,7 +118,9 @@ def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> boo
     """Return whether the input `ref` selects an unmerged update by Dependabot in what caused a privileged run."""
     if any(_selects_dependabot_base(pull, ref) for pull in _list_pull_requests(event, payload)):
         return True
-    if event == "pull_request_target" and not (pull := _get_map(payload, "pull_request")).get("merged"):
+    pull = _get_map(payload, "pull_request")
+    is_accepted = pull.get("merged") and not is_dependabot_branch(get_string_at(pull, "base", "ref"))
+    if event == "pull_request_target" and not is_accepted:
         branch, author = get_string_at(pull, "head", "ref"), get_string_at(pull, "user", "login")
         commits = [get_string_at(pull, "head", "sha"), get_string_at(pull, "merge_commit_sha")]
     elif event == "workflow_run":
