@@ -76,6 +76,18 @@ async def test_resolves_tags_branches_and_commits(hub: Path, tmp_path: Path, kin
         await download_action_file(sources, out, "me/nothing@v1")
 
 
+async def test_fetches_unadvertised_commits_over_protocol_v0(hub: Path, tmp_path: Path, monkeypatch) -> None:
+    for name, value in {"COUNT": "1", "KEY_0": "protocol.version", "VALUE_0": "0"}.items():
+        monkeypatch.setenv(f"GIT_CONFIG_{name}", value)
+    first = git(hub / "me" / "hello", "rev-parse", "v1^{commit}")
+    for ref in ("v1", first):
+        sources = ActionSources(url=hub.as_uri(), cache=tmp_path / ref, uses_credentials=True)
+        assert "one" in await download_action_file(sources, tmp_path / "out", f"me/hello@{ref}")
+    with pytest.raises(ActionNotFound, match="Unable to fetch"):
+        await download_action_file(sources, tmp_path / "out", f"me/hello@{'a' * 40}")
+    assert not (tmp_path / first / "me" / "hello" / f"{'a' * 40}.git").exists()
+
+
 @pytest.mark.parametrize("kind", ["mirror", "url"])
 @pytest.mark.parametrize("digits", [40, 64])
 async def test_a_tag_cannot_pose_as_a_pinned_commit(hub: Path, tmp_path: Path, kind: str, digits: int) -> None:

@@ -19,6 +19,7 @@ import tempfile
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlsplit
@@ -56,6 +57,8 @@ _ACCESS_DENIED: Final = re.compile(
     "Authentication failed|could not read (?:Username|Password)|repository '.*' not found|returned error: 40[134]"
     "|transport '.*' not allowed"
 )
+_UNADVERTISED: Final = "does not allow request for unadvertised object"
+"""With protocol v0, a server may offer only the objects that refs name directly, which excludes a tag's commit."""
 _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
 _PUBLIC_MARKER: Final = "refs/@public"
 _PUBLIC_COMMIT_MARKER: Final = "public"
@@ -413,13 +416,24 @@ async def _fetch_once(
         env = await build_environment()
         with _stage_directory(git_dir) as staging_dir:
             await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
-            fetch = ("fetch", "--quiet", "--depth=1", url, commit)
-            await git("--git-dir", str(staging_dir), *fetch, timeout_s=FETCH_S_MAX, base_env=env)
+            await _fetch_commit(staging_dir, url, commit, env)
             if is_public:
                 (staging_dir / _PUBLIC_COMMIT_MARKER).write_text(url)
         _prune_unused(cache_dir)
     os.utime(git_dir)
     return _Commit(git_dir, commit)
+
+
+async def _fetch_commit(git_dir: Path, url: str, commit: str, env: Mapping[str, str] | None) -> None:
+    """Fetch a commit, with its history only if necessary. Raise GitFailed on failure."""
+    run = partial(git, "--git-dir", str(git_dir), timeout_s=FETCH_S_MAX, base_env=env)
+    try:
+        await run("fetch", "--quiet", "--depth=1", url, commit)
+    except GitFailed as error:
+        if _UNADVERTISED not in str(error):
+            raise
+        await run("fetch", "--quiet", url, "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*")
+        await run("cat-file", "-e", f"{commit}^{{commit}}")
 
 
 @contextmanager
