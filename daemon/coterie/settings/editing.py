@@ -16,6 +16,7 @@ from coterie.settings.suspicious_values import find_suspicious_values
 from coterie_protocols.errors import UserError
 
 _LINE_WIDTH_MAX: Final = 1_000_000
+_SUDO_HINT: Final = "run the command with sudo"
 
 
 def set_setting(path: Path, name: str, words: Sequence[str]) -> None:
@@ -49,6 +50,15 @@ def unset_setting(path: Path, name: str) -> None:
     values = _build_values(path, name, None)
     if values != _read_values(path):
         _write(path, name.split("."), values)
+
+
+def require_editable(path: Path) -> None:
+    """Raise UserError if this user evidently cannot change the settings file."""
+    path = path.resolve()
+    directory = next(parent for parent in path.parents if os.path.exists(parent))
+    is_foreign = os.path.exists(path) and path.stat().st_uid != os.geteuid()
+    if not os.access(directory, os.W_OK) or (is_foreign and not os.access(path, os.W_OK)):
+        raise UserError(f"cannot write {path}: Permission denied", _SUDO_HINT)
 
 
 def _list_interpretations(words: Sequence[str]) -> list[object]:
@@ -105,7 +115,7 @@ def _write(path: Path, keys: Sequence[str], values: dict[str, Any]) -> None:
     except UnicodeDecodeError:
         raise UserError(f"cannot edit {path}: it is not UTF-8", "save it as UTF-8, or edit it by hand") from None
     except OSError as error:
-        hint = "run the command with sudo" if isinstance(error, PermissionError) else "check the path and the disk"
+        hint = _SUDO_HINT if isinstance(error, PermissionError) else "check the path and the disk"
         raise UserError(f"cannot write {path}: {error.strerror}", hint) from error
 
 
@@ -157,14 +167,21 @@ def _format_entry(key: str, values: dict[str, Any]) -> str:
 
 
 def _replace_file(path: Path, text: str) -> None:
-    """Replace the file atomically, keeping its owner and mode. A new file is private, because URLs may be secrets."""
+    """Replace the file, keeping its owner and mode. A new file is private, because URLs may be secrets.
+
+    This is atomic, unless the user cannot give a new file the same owner and group.
+    """
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with open(descriptor, "wb") as file:
             if path.exists():
                 old = path.stat()
-                os.fchown(descriptor, old.st_uid, old.st_gid)
+                try:
+                    os.fchown(descriptor, old.st_uid, old.st_gid)
+                except PermissionError:
+                    _overwrite_file(path, text)
+                    return
                 os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
             file.write(text.encode())
             file.flush()
@@ -172,3 +189,11 @@ def _replace_file(path: Path, text: str) -> None:
         os.replace(temporary, path)
     finally:
         Path(temporary).unlink(missing_ok=True)
+
+
+def _overwrite_file(path: Path, text: str) -> None:
+    """Truncate last, so that a running daemon never reads an empty file and applies the defaults."""
+    with open(path, "r+b") as file:
+        file.write(text.encode())
+        file.truncate()
+        os.fsync(file.fileno())

@@ -87,6 +87,17 @@ def test_symlink_and_mode_are_preserved(path):
     assert (load_settings(path).slots, path.stat().st_mode & 0o777) == (1, 0o640)
 
 
+def test_a_file_whose_group_cannot_be_assigned_is_edited_in_place(path, monkeypatch):
+    def refuse(*_):
+        raise PermissionError(1, "Operation not permitted")
+
+    monkeypatch.setattr("os.fchown", refuse)
+    inode = path.stat().st_ino
+    set_setting(path, "slots", ["1"])
+    assert (load_settings(path).slots, path.stat().st_ino) == (1, inode)
+    assert list(path.parent.glob(f".{path.name}.*")) == []
+
+
 def test_null_restores_the_default_of_a_setting_that_takes_no_text(tmp_path):
     path = tmp_path / "coterie.yaml"
     path.write_text("slots: 1\ntransfer_bytes_per_s_max: 2MB\n")
