@@ -84,6 +84,10 @@ class AppKey:
             self._issued_at[owner] = now
         return found
 
+    def discard_tokens(self) -> None:
+        """Request new tokens on next use, since the App's permissions may have changed."""
+        self._installations.clear()
+
     async def create_scoped_token(
         self, repository: str, permissions: Mapping[str, str], host: Host, http: httpx.AsyncClient
     ) -> Token:

@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from coterie.app.services import _read_app_key
+from coterie.cli.forge.app import _create_app
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -74,6 +75,44 @@ async def test_an_apps_refused_token_is_renewed_but_not_at_every_poll(tmp_path: 
         github.clock = lambda: now + REFUSED_AGE_S_MAX + 1
         await member.poll()
         assert find_outages(member.peer) == {}
+
+
+async def test_a_replaced_token_ends_the_expiry_warning(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
+    environment = github.get_environment()
+    github.expiries["token"] = datetime.now(UTC) + timedelta(days=3)
+    member = RepositoryHarness(tmp_path, environment)
+    async with member.start():
+        await member.service.add(f"{github.url}/acme/app", "", "", None)
+        github.requests.clear()
+        await member.service.auditor.audit_due()
+        assert (len(find_alerts(member.peer)), github.requests) == (1, [])
+        github.tokens = {"new"}
+        member.service.clients.environment = environment | {"GH_ENTERPRISE_TOKEN": "new"}
+        for _ in range(2):
+            await member.poll()
+        await member.service.auditor.audit_due()
+        assert find_alerts(member.peer) == {}
+
+
+async def test_a_private_repository_without_a_credential_names_the_app(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
+    github.state.repos["acme/app"].private = True
+    environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
+    member = RepositoryHarness(tmp_path, environment)
+    async with member.start():
+        with pytest.raises(UserError, match="not found") as raised:
+            await member.service.add(f"{github.url}/acme/app", "", "", None)
+    assert "coterie github app" in raised.value.hint
+
+
+def test_no_app_is_created_if_the_settings_cannot_name_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = tmp_path / "etc" / "coterie.yaml"
+    config.parent.mkdir()
+    config.touch()
+    monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path))
+    monkeypatch.setattr("os.access", lambda path, _: not Path(path).is_relative_to(config.parent))
+    monkeypatch.setattr(ManifestFlow, "run", lambda *_: pytest.fail("an App was created"))
+    with pytest.raises(UserError, match="cannot write"):
+        _create_app(parse_host("http://127.0.0.1:1", {}), "acme", config, 0)
 
 
 async def test_a_new_token_ends_the_wait_for_a_rate_limit(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811

@@ -414,13 +414,17 @@ async def test_an_app_from_the_migration_can_change_rules_only_if_one_is_known_t
     may_write = is_bound and not is_private
     assert github.app_permissions["administration"] == ("write" if may_write else "read")
     assert ("write access to Administration" in capsys.readouterr().err) == may_write
-    if not may_write:
+    if not is_bound:
         return
 
     world.harness.environment = environment
     world.harness.restart(app=read_app_key(settings.app_id, settings.app_key, unix_ms, settings.app_host))
     service = world.harness.service
     world.service = MigrationService(service.commands, world.service.sharing, service.auditor)
+    if not may_write:
+        with pytest.raises(UserError, match="cannot change the source"):
+            await world.migrate("move")
+        github.app_permissions = {**github.app_permissions, "administration": "write"}
     for step, app_id in (("shadow", ACTIONS_APP_ID), ("move", 0), ("undo", ACTIONS_APP_ID)):
         await world.migrate(step)
         assert max(world.repo.protection[0]["app_id"] or 0, 0) == app_id
@@ -510,6 +514,14 @@ async def test_a_workflow_that_needs_more_than_the_relay_allows_stays(world: Wor
         own=template % "{run: gh pr merge --auto, env: {GH_TOKEN: '${{ secrets.PAT }}'}}",
     )
     assert {"login.yml", "merge.yml", "own.yml"}.intersection((await world.migrate("plan")).chosen) == {"own.yml"}
+
+
+async def test_a_job_that_declares_write_access_may_push(world: World) -> None:
+    job = "{runs-on: nowhere, permissions: {contents: write}, steps: [{run: git push}]}"
+    push_workflows(world, stamp=f"on: push\njobs: {{a: {job}}}")
+    view = await world.migrate("plan")
+    assert "stamp.yml" in view.chosen
+    assert "read-only" not in " ".join(view.notes)
 
 
 async def test_the_default_permissions_move_with_the_workflows(world: World) -> None:

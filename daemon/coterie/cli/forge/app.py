@@ -187,7 +187,7 @@ def _create_app(
 
     from coterie.forge.api import GitHubApi, http_client
     from coterie.forge.app_manifest import ManifestFlow
-    from coterie.settings.editing import set_settings
+    from coterie.settings.editing import require_editable, set_settings
     from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
     from coterie.settings.settings import find_settings_path, load_settings
     from coterie.system.disk import write_file_durably
@@ -197,6 +197,7 @@ def _create_app(
         raise UserError(f"this machine already uses the App {settings.github.app_id}", f"remove it from {path} first")
     if not os.access(settings.data_dir, os.W_OK):
         raise UserError(f"cannot store a key in {settings.data_dir}", "run `coterie up -d` first, as the same user")
+    require_editable(path)
     if sign_in and not settings.run_links.allows_sign_in:
         hint = "run `coterie config set run_links.url https://ci.example.org` first"
         raise UserError("signing in needs a URL without a path", hint)

@@ -161,7 +161,8 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
         if (key := (called.plan.file, job.job)) not in pushes_by_job:
             pushes_by_job[key] = await appears_to_push(job.steps, workflows.git, commit)
         if pushes_by_job[key]:
-            permissions = resolve_permissions(called, job.job, get_default_permissions(repository.default_permissions))
+            default = get_default_permissions(repository.default_permissions)
+            permissions = resolve_permissions(called, job.job, default=default)
             assessment.pushes = True
             assessment.pushes_without_permission |= permissions.get("contents") != "write"
         (assessment.open_jobs if job.deferred or job.call else assessment.jobs).append(name)

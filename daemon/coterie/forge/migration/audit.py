@@ -21,6 +21,7 @@ from coterie.forge.responses import APP_SOURCE, ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS, add_token_advice
+from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -43,16 +44,31 @@ class Auditor:
 
     poller: AddedPoller
     _audited: dict[str, tuple[object, float]] = field(default_factory=dict[str, tuple[object, float]])
+    _expiring: dict[str, Token | None] = field(default_factory=dict[str, Token | None])
+    """The token that was last audited, for each repository for which this machine has announced an expiry."""
 
     async def run(self) -> None:
         """Audit until cancelled."""
         while True:
             await trio.sleep(CHECK_INTERVAL_S)
-            for repository in self.poller.sync.replica.coterie.repositories:
-                inputs, audited_at = self._audited.get(repository.id, (None, -inf))
-                is_changed = inputs != self._describe_inputs(repository)
-                if trio.current_time() >= audited_at + (AUDIT_INTERVAL_S_MIN if is_changed else AUDIT_INTERVAL_S):
-                    await self.audit(repository, is_leader=self.poller.is_leader(repository))
+            await self.audit_due()
+
+    async def audit_due(self) -> None:
+        """Audit the repositories whose warnings may be outdated."""
+        for repository in self.poller.sync.replica.coterie.repositories:
+            inputs, audited_at = self._audited.get(repository.id, (None, -inf))
+            interval_s = AUDIT_INTERVAL_S if inputs == self._describe_inputs(repository) else AUDIT_INTERVAL_S_MIN
+            if trio.current_time() >= audited_at + interval_s or await self._has_replaced_token(repository):
+                await self.audit(repository, is_leader=self.poller.is_leader(repository))
+
+    async def _has_replaced_token(self, repository: Repository) -> bool:
+        added, expiring = self.poller.added, self._expiring.get(repository.id)
+        if expiring is None or (entry := added.find_entry(repository)) is None:
+            return False
+        try:
+            return (await added.get_api(repository, entry)).token != expiring
+        except UserError:  # the poller reports the same problem
+            return False
 
     def _describe_inputs(self, repository: Repository) -> object:
         state = self.poller.sync.states.get(repository.id)
@@ -69,9 +85,12 @@ class Auditor:
         try:
             api, app = await added.get_api(repository, entry), added.clients.app
             app = app if app and app.serves(api.host) else None
+            if self._expiring.get(repository.id):  # so that a new token that fails is not audited at every check
+                self._expiring[repository.id] = api.token
             response = await api.get(f"/repos/{repository.full_name}")
             is_renewed = api.token is not None and api.token.source == APP_SOURCE
             expiry = None if is_renewed else response.find_token_expiry(EXPIRY_NOTICE_S)
+            self._expiring[repository.id] = api.token if expiry else None
             notes = {
                 EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else "",
                 APP_PREFIX + peer.replica.me: app.id if app else "",

@@ -117,6 +117,8 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
         return None
     host = parse_host(build_host_facts(url).server_url or "github.com", clients.environment)
     clients.discard(host)
+    if clients.app is not None:
+        clients.app.discard_tokens()
     tokens = {(item.entry.location, item.repository.full_name.lower()): item.entry.token for item in known}
     token = token or tokens.get((host.web, full_name.lower()), "")
     api = await clients.get(host, parse_token(token, STORED_TOKEN) if token else None, full_name)
@@ -136,6 +138,7 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
         if api.token is not None and api.token.source == APP_SOURCE:
             hint = "check the name, and install the GitHub App on that repository"
         elif api.host.kind == "github":
+            hint += "" if api.token else "; a GitHub App works too, see `coterie github app --help`"
             hint += f"; {format_token_advice(api.host.web, full_name)}"
         raise NotFound(f"{api.host.name}/{full_name} was not found", hint)
     repository = describe_on_forge(api.host, status)
