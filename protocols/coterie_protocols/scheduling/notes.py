@@ -5,10 +5,13 @@ holder can resume. The newest authorized note wins, and an empty string deletes 
 rule for each topic.
 """
 
+from bisect import insort
 from collections.abc import Mapping
+from itertools import chain
 from typing import Final, NamedTuple
 
 from coterie_protocols.clock.event import Header
+from coterie_protocols.clock.horizon import Horizon
 from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -68,11 +71,20 @@ class NoteValue(NamedTuple):
     time_ms: int
 
 
+_Entry = tuple[tuple[int, Cid, int], NoteValue, Header]
+
+
 class NoteIndex:
-    """Stores the newest note per key and author, because any author may later turn out to be unauthorized."""
+    """Stores the newest note per key and author, because any author may later turn out to be unauthorized.
+
+    The topics of admins also keep the notes that an author has replaced. A removal can void the replacement, and an
+    environment must then not be left without its rules.
+    """
 
     def __init__(self) -> None:
-        self._notes: dict[str, dict[str, dict[PeerId, tuple[tuple[int, Cid, int], NoteValue, Header]]]] = {}
+        self._notes: dict[str, dict[str, dict[PeerId, _Entry]]] = {}
+        self._replaced: dict[tuple[str, str, PeerId], list[_Entry]] = {}
+        """By topic, key and author, oldest first."""
 
     def add(self, header: Header, index: int, op: Note, authority: Authority) -> None:
         """Record op `index` of an event. An unauthorized note never replaces an earlier one."""
@@ -81,13 +93,27 @@ class NoteIndex:
         for key, text in op.entries.items():
             is_authorized = is_note_authorized(header, op.topic, key, text, authority)
             by_author = topic.setdefault(key, {})
-            if header.author not in by_author or (is_authorized and by_author[header.author][0] < order):
-                by_author[header.author] = order, NoteValue(text, header.time_ms), header
+            entry: _Entry = order, NoteValue(text, header.time_ms), header
+            known = by_author.setdefault(header.author, entry)
+            if is_authorized and known[0] != order:
+                older, by_author[header.author] = (known, entry) if known[0] < order else (entry, known)
+                if op.topic.startswith(SHARED_TOPIC_PREFIX):
+                    insort(self._replaced.setdefault((op.topic, key, header.author), []), older, key=_get_order)
+
+    def prune(self, horizon: Horizon, authority: Authority) -> None:
+        """Forget the notes that a valid note below the horizon has replaced."""
+        for (topic, key, author), entries in self._replaced.items():
+            for position, (_, value, header) in reversed(list(enumerate((*entries, self._notes[topic][key][author])))):
+                if horizon.covers(header) and is_note_authorized(header, topic, key, value.text, authority):
+                    del entries[:position]
+                    break
+        self._replaced = {name: entries for name, entries in self._replaced.items() if entries}
 
     def get_events(self) -> set[Cid]:
-        """Return the events that contain the newest notes."""
+        """Return the events that contain the newest notes, and the replaced ones that can take effect again."""
         keys = (by_author for topic in self._notes.values() for by_author in topic.values())
-        return {header.cid for by_author in keys for _, _, header in by_author.values()}
+        replaced = {header.cid for entries in self._replaced.values() for _, _, header in entries}
+        return replaced | {header.cid for by_author in keys for _, _, header in by_author.values()}
 
     def get_topic(self, topic: str, authority: Authority) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""
@@ -96,10 +122,18 @@ class NoteIndex:
 
     def get(self, topic: str, key: str, authority: Authority) -> NoteValue | None:
         """Return the effective note for a key, or None if the key has no value."""
-        entries = self._notes.get(topic, {}).get(key, {}).values()
-        authorized = [entry for entry in entries if is_note_authorized(entry[2], topic, key, entry[1].text, authority)]
-        value = max(authorized, key=lambda entry: entry[0])[1] if authorized else None
+        authorized: list[_Entry] = []
+        for author, newest in self._notes.get(topic, {}).get(key, {}).items():
+            for entry in chain((newest,), reversed(self._replaced.get((topic, key, author), ()))):
+                if is_note_authorized(entry[2], topic, key, entry[1].text, authority):
+                    authorized.append(entry)
+                    break
+        value = max(authorized, key=_get_order)[1] if authorized else None
         return value if value and value.text else None
+
+
+def _get_order(entry: _Entry) -> tuple[int, Cid, int]:
+    return entry[0]
 
 
 def is_note_authorized(header: Header, topic: str, key: str, text: str, authority: Authority) -> bool:

@@ -274,6 +274,7 @@ class State:
         retained = [self._runs[id] for id in horizon.retained_runs if id in self._runs]
         for run in retained:
             run.reapply(self._clock)
+        self._notes.prune(horizon, self.authority)
         self._checkpoints.drop_obsolete()
         self._registrations.clear_cache()
         self._authority = None  # a new authority object invalidates cached run listings

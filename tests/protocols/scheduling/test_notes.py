@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.clock.ops import Note
+from coterie_protocols.clock.ops import Checkpoint, Note
 from coterie_protocols.effects import Reply
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.notes import NoteValue
@@ -58,6 +58,27 @@ def test_notes_converge_in_any_order(seed: int) -> None:
     shuffled.receive_all(pen.events, Random(seed))
     assert shuffled.state.get_notes("t") == observe(pen).state.get_notes("t")
     assert len(texts(shuffled.state)) == 4
+
+
+@given(st.integers(0, 2**32), st.integers(0, 3))
+def test_a_removal_leaves_the_last_valid_shared_note_in_any_order(seed: int, last: int) -> None:
+    pen = EventBuilder()
+    pen.join(2, "admin", "submit")
+    notes = [pen.write(2, Note("shared/index", {"a": text})) for text in ("0", "1", "2", "")]
+    pen.remove(1, 2, notes[last], parents=[])
+    shuffled = Observer(pen.coterie)
+    shuffled.receive_all(pen.events, Random(seed))
+    for state in (observe(pen).state, shuffled.state):
+        assert texts(state, "shared/index") == ({} if last == 3 else {"a": str(last)})
+
+
+@pytest.mark.parametrize("old_count", range(1, 5))
+def test_pruning_retains_a_shared_note_until_its_replacement_is_old(old_count: int) -> None:
+    pen = EventBuilder()
+    notes = [pen.write(1, Note("shared/index", {"a": str(number)})).header for number in range(4)]
+    state, last_old = observe(pen).state, notes[old_count - 1]
+    state.prune(Checkpoint({last_old.author: last_old.seq}, last_old.lamport, 1_000, bytes(32)))
+    assert state.get_retained_events() == {header.cid for header in notes[old_count - 1 :]}
 
 
 ADMIN, POLLER, SUBMITTER, WORKER = 1, 2, 3, 4

@@ -64,7 +64,7 @@ class JobValueResolver:
         is_rerun = run.origin is not None and run.origin.rerun is not None
         if provenance and provenance.is_fetched and not is_rerun:  # an older poller gives Dependabot its own secrets
             sealed = derive_authority(submission.event, submission.payload, git).filter_secrets(sealed)
-        if not (records or submission.shared_secrets or git.is_debug):
+        if not (records or submission.shared_secrets or git.is_debug or self.shared.records.list_unreadable()):
             return submission, sealed
         used = find_secret_usage(submission.files.values())
         secrets = {

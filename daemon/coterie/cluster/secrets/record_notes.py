@@ -1,7 +1,7 @@
 """Stores shared records in the clock as notes, which members of all releases replicate and never prune.
 
 A record is longer than a note, so it is split into chunks under its own topic. An index note, which is written after
-the chunks, names them. Each author alternates between two sets of keys, so readers never see a partly written record.
+the chunks, names them. A new version has other keys than the current one, so readers never see a partial record.
 """
 
 import hashlib
@@ -17,6 +17,7 @@ from coterie_protocols.workflow.shared_values import SharedRecord, decode_record
 
 NoteWriter = Callable[[str, Mapping[str, str]], Awaitable[None]]
 _AUTHOR_CHARS: Final = 8
+_VERSION_CHARS: Final = 16
 
 log = structlog.get_logger(__name__)
 
@@ -39,6 +40,11 @@ class RecordNotes:
         }
         return {record.id: record for record in self._decoded.values() if record is not None}
 
+    def list_unreadable(self) -> set[str]:
+        """Return the IDs of the records that exist, but are invalid."""
+        self.read_all()
+        return {id_ for (id_, _), record in self._decoded.items() if record is None}
+
     def _decode(self, id_: str, index_note: str) -> SharedRecord | None:
         slot, _, checksum = index_note.partition(" ")
         chunks = self._read_chunks(id_, slot)
@@ -57,14 +63,25 @@ class RecordNotes:
 
     async def write(self, record: SharedRecord, write_notes: NoteWriter) -> None:
         """Add or replace a record. Raise UserError on failure, in which case the previous record stays intact."""
-        text, author = encode_record(record), self._replica.me[-_AUTHOR_CHARS:]
-        current = self._replica.coterie.get_notes(self._index_topic).get(record.id)
-        slot = f"{author}b" if current and current.text.startswith(f"{author}a") else f"{author}a"
+        text = encode_record(record)
+        slot = self._choose_slot(record, text)
         starts = range(0, len(text), NOTE_CHARS_MAX)
         chunks = {f"{slot}{number:05}": text[start : start + NOTE_CHARS_MAX] for number, start in enumerate(starts)}
         await write_notes(self._prefix + record.id, dict.fromkeys(self._read_chunks(record.id, slot), "") | chunks)
         await write_notes(self._index_topic, {record.id: f"{slot} {_compute_checksum(text)}"})
         await self._delete_own_chunks(record.id, write_notes, keep=chunks)
+
+    def _choose_slot(self, record: SharedRecord, text: str) -> str:
+        """Return the prefix of a new version's keys.
+
+        A restored admin can reuse keys that it has written since its backup, which makes both versions invalid. Rules
+        therefore never share keys. Values alternate between two sets, because a deleted key is retained forever.
+        """
+        author = self._replica.me[-_AUTHOR_CHARS:]
+        if record.kind == "environment":
+            return f"{author}v{_compute_checksum(text)[:_VERSION_CHARS]}"
+        current = self._replica.coterie.get_notes(self._index_topic).get(record.id)
+        return f"{author}b" if current and current.text.startswith(f"{author}a") else f"{author}a"
 
     async def delete(self, id_: str, write_notes: NoteWriter) -> None:
         """Delete a record. Raise UserError on failure."""

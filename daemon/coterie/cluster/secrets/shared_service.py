@@ -85,6 +85,10 @@ class SharedValueService:
         for repository, rules in self._iter_closures(self._list_records("environment")):
             problem, fix = self.store.namesakes.explain_closure(rules, repository.id)
             yield f"in {repository.name}, {problem}", fix
+        names = {record.environment for record in self.store.records.read_all().values()}
+        scopes = ("", *(repository.id for repository in self.peer.replica.coterie.repositories))
+        unreadable = (rules for scope in scopes for rules in self.store.find_unreadable_rules(scope, names))
+        yield from map(self.store.explain_unreadable, dict.fromkeys(unreadable))
 
     def _iter_closures(self, records: Sequence[SharedRecord]) -> Iterator[tuple[Repository, SharedRecord]]:
         for repository in self.peer.replica.coterie.repositories if records else ():

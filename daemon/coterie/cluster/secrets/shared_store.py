@@ -5,7 +5,8 @@ the secrets while no admin is online. A copy never replaces the record, and so c
 """
 
 import secrets
-from collections.abc import Callable, Iterator, Mapping
+import shlex
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TypeVar
@@ -69,7 +70,28 @@ class SharedStore:
             for rules in namesakes.find_closing_rules(records, repository_id, git)
             if used.environments & {rules.environment, ALL}
         }
+        names = used.environments | {item.environment for item in records if ALL in used.environments}
+        for rules in self.find_unreadable_rules(repository_id, names):
+            closed[rules.environment] = "; ".join(self.explain_unreadable(rules))
         return replace(select_records(applicable, used, provenance), closed=closed)
+
+    def find_unreadable_rules(self, repository_id: str, environments: Iterable[str]) -> Iterator[SharedRecord]:
+        """Yield an empty record for each environment whose rules are invalid. They must not pass for absent ones."""
+        if unreadable := self.records.list_unreadable():
+            existing = unreadable.union(self.records.read_all())
+            for name in sorted(environments):
+                candidates = (SharedRecord("environment", scope, name, "") for scope in (repository_id, ""))
+                effective = next((rules for rules in candidates if rules.id in existing), None)
+                if effective is not None and effective.id in unreadable:
+                    yield effective
+
+    def explain_unreadable(self, rules: SharedRecord) -> tuple[str, str]:
+        """Return why the environment of unreadable rules is closed, and what an admin can do."""
+        command = ["coterie", "environment", "set", rules.environment, "--shared"]
+        if repository := self._replica.coterie.repositories.get_last_known(rules.repository_id):
+            command += "--repository", repository.name if repository.is_shared else repository.id
+        problem = f"the environment {rules.environment} is closed, because its shared rules are unreadable"
+        return problem, f"an admin can run `{shlex.join(command)}` with its rules"
 
     def list_readers(self, record: SharedRecord, *, is_new_value: bool = False) -> list[PeerId]:
         """Return the members for which a secret should be encrypted: admins, and those that may run its jobs.
