@@ -20,6 +20,8 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim, CronSimError
 
 UTC_ZONE: Final = "UTC"
+_ZONE_NAME: Final = re.compile(r"(?:[A-Za-z][\w+-]*/){0,3}[A-Za-z][\w+-]*", re.ASCII)
+"""zoneinfo imports the directories in a name as modules, which can raise any exception."""
 GITHUB_MINUTES_MIN: Final = 5
 """GitHub's minimum interval between scheduled runs. Coterie does not enforce it."""
 FORMAT_PROBLEM: Final = "Invalid cron expression. Expected format: '* * * * *' (minute hour day month weekday)"
@@ -55,6 +57,8 @@ def check_schedule(cron: str, zone: str = UTC_ZONE) -> str | None:
     """Return the error in an `on.schedule` entry, or None. A bad expression gets GitHub's message and the cause."""
     if not _is_valid(cron):
         return f"{FORMAT_PROBLEM}. {_explain_invalid(cron)}"
+    if zone and not _ZONE_NAME.fullmatch(zone):
+        return ZONE_PROBLEM.format(zone)
     try:
         _load_zone(zone)
     except (ValueError, OSError, LookupError):  # raised by zoneinfo for unknown names and for directories

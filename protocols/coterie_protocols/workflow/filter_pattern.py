@@ -9,12 +9,15 @@ state machine, which runs in time linear in the length of the name.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
 PATTERN_CHARS_MAX: Final = 1024
-_TRANSITION_CACHE_SIZE: Final = 10_000
+STEPS_MAX: Final = 50_000_000
+"""The work that one filter may take in the worst case. A step is one character of a name against one pattern."""
+_CACHED_PATTERNS_MAX: Final = 1024
+_COMPILE_STEPS_PER_CHAR: Final = 5
 
 
 class BadFilterPattern(ValueError):
@@ -33,60 +36,61 @@ class _Atom:
     min_count: int = 1
     repeats: bool = False
 
-    def accepts(self, character: str) -> bool:
-        return (character in self.characters) != self.negated
-
 
 _ANYTHING: Final = _Atom(frozenset(), negated=True, min_count=0, repeats=True)
 _NO_SLASH: Final = _Atom(frozenset("/"), negated=True, min_count=0, repeats=True)
 _EPSILON: Final = _Atom(frozenset(), min_count=0)
 
-_States = frozenset[int]
+_SKIPPED_ATOMS: Final = 3
+"""The atoms of `**/`."""
 
 
-@dataclass(slots=True)
 class _Matcher:
     """A nondeterministic state machine for a pattern. In state n, the atoms from index n on remain to be matched.
 
-    `skips` holds additional transitions that consume no input.
+    A set of states is an integer with one bit for each, so a character takes the same time however many are active.
+    `skips` has the states at which a `**/` starts.
     """
 
-    atoms: tuple[_Atom, ...]
-    skips: dict[int, int]
-    _transitions: dict[tuple[_States, str], _States] = field(default_factory=dict[tuple[_States, str], _States])
+    __slots__ = ("_end", "_listed", "_negated", "_optional", "_repeating", "_skips", "_start")
+
+    def __init__(self, atoms: Sequence[_Atom], skips: int) -> None:
+        self._skips, self._end = skips, 1 << len(atoms)
+        self._negated = self._optional = self._repeating = 0
+        self._listed: dict[str, int] = {}
+        for index, atom in enumerate(atoms):
+            self._negated |= atom.negated << index
+            self._optional |= (atom.min_count == 0) << index
+            self._repeating |= atom.repeats << index
+            for character in atom.characters:
+                self._listed[character] = self._listed.get(character, 0) | 1 << index
+        self._start = self._compute_closure(1)
 
     def matches(self, name: str) -> bool:
-        states = self._compute_closure({0})
+        states = self._start
         for character in name:
-            states = self._step(states, character)
-            if not states:
+            accepting = states & (self._listed.get(character, 0) ^ self._negated)
+            if not accepting:
                 return False
-        return len(self.atoms) in states
+            states = self._compute_closure(accepting << 1 | accepting & self._repeating)
+        return bool(states & self._end)
 
-    def _step(self, states: _States, character: str) -> _States:
-        next_states = self._transitions.get((states, character))
-        if next_states is None:
-            if len(self._transitions) >= _TRANSITION_CACHE_SIZE:
-                self._transitions.clear()
-            accepting = [state for state in states if state < len(self.atoms) and self.atoms[state].accepts(character)]
-            successors = {state + 1 for state in accepting} | {
-                state for state in accepting if self.atoms[state].repeats
-            }
-            next_states = self._transitions[(states, character)] = self._compute_closure(successors)
-        return next_states
+    def _compute_closure(self, states: int) -> int:
+        """Add the states that can be reached without input."""
+        while True:
+            # The carry of the addition runs from a state to the end of its sequence of optional atoms.
+            states |= (self._optional + (states & self._optional)) ^ self._optional
+            if not (skipped := (states & self._skips) << _SKIPPED_ATOMS & ~states):
+                return states
+            states |= skipped
 
-    def _compute_closure(self, states: set[int]) -> _States:
-        reached: set[int] = set()
-        stack = list(states)
-        while stack:
-            state = stack.pop()
-            if state not in reached:
-                reached.add(state)
-                if state in self.skips:
-                    stack.append(self.skips[state])
-                if state < len(self.atoms) and self.atoms[state].min_count == 0:
-                    stack.append(state + 1)
-        return frozenset(reached)
+
+def is_too_expensive(patterns: Sequence[str], names: Sequence[str]) -> bool:
+    """Return whether matching each name against each pattern could take more than STEPS_MAX steps."""
+    steps = len(patterns) * (sum(map(len, names)) + len(names))
+    if len(patterns) > _CACHED_PATTERNS_MAX:  # they are then compiled again for each name
+        steps += len(names) * sum(map(len, patterns)) * _COMPILE_STEPS_PER_CHAR
+    return steps > STEPS_MAX
 
 
 def validate_pattern(pattern: str) -> str | None:
@@ -125,19 +129,19 @@ def find_ignoring_pattern(patterns: Iterable[str], name: str) -> str | None:
     return None
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=_CACHED_PATTERNS_MAX)
 def _compile_pattern(pattern: str) -> _Matcher:
     if len(pattern) > PATTERN_CHARS_MAX:
         raise BadFilterPattern(f"it is longer than {PATTERN_CHARS_MAX} characters")
     atoms: list[_Atom] = []
-    skips: dict[int, int] = {}
+    skips = 0
     offset = 0
     while offset < len(pattern):
         character = pattern[offset]
         if pattern.startswith("**", offset):
             offset += 2
             if pattern.startswith("/", offset) and (offset == 2 or pattern[offset - 3] == "/"):
-                skips[len(atoms)] = len(atoms) + 3  # `**/` also matches zero directories
+                skips |= 1 << len(atoms)  # `**/` also matches zero directories
                 atoms.append(_EPSILON)
             atoms.append(_ANYTHING)
         elif character == "*":
@@ -152,7 +156,7 @@ def _compile_pattern(pattern: str) -> _Matcher:
         else:
             atom, offset = _parse_atom(pattern, offset)
             atoms.append(atom)
-    return _Matcher(tuple(atoms), skips)
+    return _Matcher(atoms, skips)
 
 
 def _parse_atom(pattern: str, offset: int) -> tuple[_Atom, int]:

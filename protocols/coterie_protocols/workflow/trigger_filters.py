@@ -15,6 +15,7 @@ from coterie_protocols.workflow.filter_pattern import (
     BadFilterPattern,
     find_ignoring_pattern,
     find_including_pattern,
+    is_too_expensive,
     validate_pattern,
 )
 from coterie_protocols.workflow.model import Json, Trigger
@@ -47,7 +48,7 @@ def decide(
     """Decide whether an event starts a workflow with these triggers.
 
     `changed` lists the paths that the push or pull request modifies. If it is None, the paths are unknown and, as on
-    GitHub, path filters are not applied.
+    GitHub, path filters are not applied. The same holds if matching them could take too long.
     """
     for trigger in triggers:
         if trigger.event == event:
@@ -168,6 +169,8 @@ def find_skip_marker(message: str) -> str | None:
 
 
 def _check_ref_name(kind: str, name: str, include: Sequence[str] | None, exclude: Sequence[str] | None) -> str | None:
+    if is_too_expensive((*(include or ()), *(exclude or ())), (name,)):
+        return f"its {kind} filter has too many patterns to match a name of this length"
     if include is not None and find_including_pattern(include, name) is None:
         return f"the {kind} {name} does not match {', '.join(include)}"
     if exclude is not None and (pattern := find_ignoring_pattern(exclude, name)) is not None:
@@ -181,6 +184,8 @@ def _check_paths(trigger: Trigger, changed: Sequence[str] | None) -> str | None:
         return None
     if not changed:
         return "it has path filters, but no files changed"
+    if is_too_expensive((*(include or ()), *(exclude or ())), changed):
+        return None
     if include is not None and not any(find_including_pattern(include, path) for path in changed):
         return f"no changed path matches {', '.join(include)}"
     if exclude is not None and all(find_ignoring_pattern(exclude, path) for path in changed):

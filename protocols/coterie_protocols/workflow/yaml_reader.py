@@ -39,6 +39,8 @@ from coterie_protocols.workflow.yaml_text import START, YamlProblem, decode_text
 DEPTH_MAX: Final = 50
 ALIASED_NODES_MAX: Final = 50_000
 """The maximum total number of nodes that the aliases in a file can expand to."""
+ALIASED_CHARS_MAX: Final = 8 * 1024 * 1024
+"""The same for the characters of scalars, because each use of a scalar is checked and copied."""
 
 _SEQUENCE_TAG: Final = "tag:yaml.org,2002:seq"
 _MAPPING_TAG: Final = "tag:yaml.org,2002:map"
@@ -74,8 +76,8 @@ class _Composer:
         self._depth_max = depth_max
         self._next_event = cast(Callable[[], Event], yaml.CSafeLoader(text).get_event)
         self._anchors: dict[str | None, Node | None] = {}
-        self._node_counts: dict[int, int] = {}
-        self._aliased_count = 0
+        self._sizes: dict[int, tuple[int, int]] = {}
+        self._aliased_count = self._aliased_chars = 0
 
     def compose_document(self) -> Node:
         self._next_event()  # the start of the stream
@@ -122,22 +124,26 @@ class _Composer:
         target = self._anchors[name]
         if target is None:
             raise YamlProblem(f"the alias '*{name}' is used inside its own anchor", _get_position(event))
-        self._aliased_count += self._count_nodes(target)
+        count, chars = self._measure(target)
+        self._aliased_count += count
+        self._aliased_chars += chars
+        if self._aliased_chars > ALIASED_CHARS_MAX:
+            raise YamlProblem(f"the aliases expand to more than {ALIASED_CHARS_MAX} characters", _get_position(event))
         if self._aliased_count > ALIASED_NODES_MAX:
             message = f"the aliases expand to more than {ALIASED_NODES_MAX} values"
             raise YamlProblem(message, _get_position(event))
         mark = _get_mark(event)
         return target._replace(line=mark.line + 1, column=mark.column + 1)  # report errors at the alias
 
-    def _count_nodes(self, node: Node) -> int:
-        """Count `node` and its descendants. Aliased nodes are counted each time they occur."""
+    def _measure(self, node: Node) -> tuple[int, int]:
+        """Count the nodes and characters in `node`. Aliased nodes are counted each time they occur."""
         if isinstance(node, Scalar):
-            return 1
-        count = self._node_counts.get(id(node))
-        if count is None:
+            return 1, len(node.text)
+        if id(node) not in self._sizes:
             children = node.items if isinstance(node, Sequence) else [part for entry in node.entries for part in entry]
-            count = self._node_counts[id(node)] = 1 + sum(map(self._count_nodes, children))
-        return count
+            sizes = [*map(self._measure, children)]
+            self._sizes[id(node)] = 1 + sum(count for count, _ in sizes), sum(chars for _, chars in sizes)
+        return self._sizes[id(node)]
 
     def _compose_items(self, depth: int) -> tuple[Node, ...]:
         items: list[Node] = []

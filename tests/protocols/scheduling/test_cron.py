@@ -103,3 +103,8 @@ def test_forward_and_backward_searches_agree(cron: str, zone: str, minutes: int)
             forwards.append(at)
     assert forwards == sorted(set(forwards))
     assert find_last_times(cron, zone, start, forwards[-1], 12) == tuple(forwards)
+
+
+@pytest.mark.parametrize("zone", ["a/" * 900 + "b", "__init__/x", "x" * 300, "Europe", "../x", "a\0"], ids=range(6))
+def test_any_unknown_time_zone_is_reported(zone: str) -> None:
+    assert "IANA" in (check_schedule("0 0 * * *", zone) or "")

@@ -80,5 +80,13 @@ def test_stars_match_like_a_regular_expression(pattern: str) -> None:
             assert matches(pattern, name) is bool(expression.fullmatch(name)), name
 
 
+@given(st.lists(st.sampled_from(["a", "/", "a?", "[ab]?", "/?", "b+", "[ab]+", "*a"]), max_size=6))
+def test_quantifiers_match_like_a_regular_expression(parts: list[str]) -> None:
+    pattern = "".join(parts)
+    expression = re.compile(pattern.replace("*", "[^/]*"))
+    for name in ("".join(letters) for length in range(5) for letters in product("ab/", repeat=length)):
+        assert matches(pattern, name) is bool(expression.fullmatch(name)), name
+
+
 def test_matching_time_is_bounded() -> None:
     assert not matches("**a" * 300, "a" * 299 + "b" * 4000)  # a regular expression would backtrack exponentially

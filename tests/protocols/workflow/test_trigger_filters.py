@@ -125,3 +125,13 @@ def test_mismatched_event_lists_the_triggers() -> None:
         False, "it is not triggered by issues; its triggers are push, schedule"
     )
     assert decide(triggers, "push", dict(MAIN), None).starts
+
+
+@pytest.mark.parametrize(("count", "length"), [(200, 4000), (3000, 10)])
+def test_filters_that_would_take_too_long_are_not_matched(count: int, length: int) -> None:
+    patterns, changed = tuple(f"{number:x>40}" for number in range(count)), ["y" * length] * 100
+    assert not match_trigger(Trigger("push", paths=patterns), "push", MAIN, changed[:1]).starts
+    assert match_trigger(Trigger("push", paths=patterns), "push", MAIN, changed).starts
+    assert match_trigger(Trigger("push", paths_ignore=("**", *patterns)), "push", MAIN, changed).starts
+    branch = {"ref": "refs/heads/" + "y" * 4000}
+    assert not match_trigger(Trigger("push", branches=(*patterns[:100] * 200, "**")), "push", branch).starts

@@ -137,6 +137,15 @@ def test_aliases_cannot_grow_without_bound() -> None:
     assert str(ALIASED_NODES_MAX) in problems[0].message
 
 
+@pytest.mark.parametrize("anchored", ["{}", "[[{}]]", "{{key: {}}}"])
+def test_aliases_of_long_text_cannot_grow_without_bound(anchored: str) -> None:
+    first = f"&a {anchored.format('x' * 100_000)}"
+    assert read_yaml_untrusted(f"[{first}{', *a' * 10}]")[1] == ()
+    node, problems = read_yaml_untrusted(f"[{first}{', *a' * 100}]")
+    assert node is None
+    assert "characters" in problems[0].message
+
+
 def test_deep_or_wide_file_is_handled_quickly() -> None:
     for text in ("[" * 500_000, "- " * 400_000, "{a: " * 200_000, "&a " * 300_000):
         node, problems = read_yaml_untrusted(text)
