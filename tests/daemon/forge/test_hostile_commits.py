@@ -1,14 +1,18 @@
 """A poller reads the commits of forks, and the workflows that they call, outside any sandbox."""
 
 import errno
+import threading
 from collections.abc import AsyncGenerator
 from pathlib import Path
 
 import pytest
+import trio
 
 from coterie.forge.repositories import commit_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.system.input_files import read_workflow_in_tree
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
@@ -121,3 +125,58 @@ async def test_a_full_disk_fails_no_workflow(
     assert not harness.list_plans()
     await harness.poll()
     assert list_errors(harness) == [""]
+
+
+async def test_an_error_in_the_parser_fails_only_its_workflow(
+    harness: RepositoryHarness, work: WorkTree, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise RecursionError
+
+    monkeypatch.setattr(commit_workflows, "parse_triggers", fail)
+    work.commit({CI: f"name: breaks the parser\non: push\n{JOBS}"})
+    await harness.poll()
+    [error] = list_errors(harness)
+    assert "internal error" in error
+
+
+async def test_a_fork_whose_workflows_are_slow_to_read_blocks_nothing_and_is_read_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    forge, release, threads = FakeForge(), threading.Event(), list[threading.Thread]()
+    forge.state.git_root = tmp_path / "git"
+    repo = forge.state.push("acme/app", {"a": "1"})
+    forge.state.push("bob/app", {"a": "1"})
+    WorkTree(forge.state.git_root).git("clone", "--quiet", "acme/app.git", "work")
+    fork = WorkTree(forge.state.git_root / "work")
+    head = {"ref": "fix", "sha": fork.commit({CI: f"name: slow\non: push\n{JOBS}"}), "repo": "bob/app"}
+    fork.git("push", "--quiet", "origin", "HEAD:refs/pull/1/head")
+    scopes, move_on_after, limit_s = list[trio.CancelScope](), trio.move_on_after, 12345.0
+
+    def record_scope(seconds: float, **options: bool) -> trio.CancelScope:
+        scope = move_on_after(seconds, **options)
+        scopes.extend([scope] if seconds == limit_s else [])
+        return scope
+
+    def parse_slowly(*_: object) -> tuple[()]:
+        threads.append(threading.current_thread())
+        if threads[-1] is not threading.main_thread():
+            trio.from_thread.run_sync(scopes[-1].cancel)  # the time runs out
+            release.wait()
+        return ()
+
+    with serve_forge(forge):
+        harness = RepositoryHarness(tmp_path, forge.get_environment())
+        async with harness.start():
+            await harness.service.add(f"{forge.url}/acme/app", "", "", None)
+            monkeypatch.setattr(commit_workflows, "parse_triggers", parse_slowly)
+            monkeypatch.setattr(commit_workflows, "UNAPPROVED_S_MAX", limit_s)
+            monkeypatch.setattr(trio, "move_on_after", record_scope)
+            repo.pulls.append({"number": 1, "state": "open", "head": head, "base": {"ref": "main", "sha": repo.commit}})
+            try:
+                await harness.poll()
+                await harness.poll()
+            finally:
+                release.set()
+            assert [plan.plan.file for plan in harness.list_plans()] == ["fork-approval"]
+    assert len(threads) == 1

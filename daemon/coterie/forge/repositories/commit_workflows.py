@@ -59,6 +59,8 @@ SUBJECT_CHARS_MAX: Final = 180
 VERSIONS_MAX: Final = 50
 """The number of earlier versions of an invalid workflow that are searched for a valid one."""
 PARSED_MAX: Final = 128
+UNAPPROVED_S_MAX: Final = 20.0
+"""How long the workflows of a fork are examined for one event before anyone has approved them."""
 
 log = structlog.get_logger(__name__)
 
@@ -117,15 +119,16 @@ class CommitWorkflows:
             is_shadowed = may_be_shadowed and self.subscription.get_mode(path) == "shadow"
             if not is_shadowed and not self.is_enabled(path, text):
                 continue
-            triggers = _parse(path, text)
-            if isinstance(triggers, UserError):
-                is_new_head = event.payload.get("action") in ("opened", "synchronize")
-                paths += [path] if event.name == "push" or (event.is_fork and is_new_head) else []
-            elif (decision := decide(triggers, event.name, event.payload, event.changed)).starts:
+            # A large file, or many patterns and changed paths, can take seconds.
+            if await trio.to_thread.run_sync(_is_started, path, text, event, abandon_on_cancel=True):
                 paths.append(path)
-            elif any(trigger.event == event.name for trigger in triggers):
-                log.info("workflow filtered out", workflow=path, ref=event.ref, reason=decision.reason)
         return paths
+
+    async def may_start(self, event: RepositoryEvent) -> bool:
+        """Return whether a fork's event starts a workflow, or finding out takes too long. May raise UserError."""
+        with trio.move_on_after(UNAPPROVED_S_MAX):
+            return bool(await self.select(event))
+        return True
 
     async def build_runs(self, events: Iterable[RepositoryEvent]) -> list[Submit]:
         """Return the runs that the events of one change start. A workflow that cannot start becomes a failed run.
@@ -379,6 +382,17 @@ def _contain_errors(path: str) -> Generator[None]:
         raise UserError(INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(error)).__name__)) from error
 
 
+def _is_started(path: str, text: str, event: RepositoryEvent) -> bool:
+    """Return whether an event starts a workflow, or reports that it is invalid."""
+    triggers = _parse(path, text)
+    if isinstance(triggers, UserError):
+        return event.name == "push" or (event.is_fork and event.payload.get("action") in ("opened", "synchronize"))
+    decision = decide(triggers, event.name, event.payload, event.changed)
+    if not decision.starts and any(trigger.event == event.name for trigger in triggers):
+        log.info("workflow filtered out", workflow=path, ref=event.ref, reason=decision.reason)
+    return decision.starts
+
+
 def _get_id(account: Json) -> str:
     return str(account.get("id") or "") if isinstance(account, dict) else ""
 
@@ -387,6 +401,7 @@ def _get_id(account: Json) -> str:
 def _parse(path: str, text: str) -> tuple[Trigger, ...] | UserError:
     """Return a workflow's triggers or its error. Most commits leave the workflows unchanged."""
     try:
-        return parse_triggers(path, text)
+        with _contain_errors(path):
+            return parse_triggers(path, text)
     except UserError as error:
         return error.with_traceback(None)

@@ -129,7 +129,10 @@ class PullRequestSync:
         if has_conflicts:
             self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
             return None
-        events = [event for event in events if await self.workflows.select(event)]
+        if not is_fork or is_merged(pull_request):
+            events = [event for event in events if await self.workflows.select(event)]
+        elif pull_request["state"] != "open" or not self._is_waiting(number, head):  # not again at every poll
+            events = [event for event in events if await self.workflows.may_start(event)]
         if events and pull_request["state"] != "open":
             git, commit = self.workflows.git, builder.get_merge_commit(pull_request)
             # A merge needs no approval only because its code is on the base branch.
@@ -161,9 +164,13 @@ class PullRequestSync:
             if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
         ]
 
+    def _is_waiting(self, number: int, head: str) -> bool:
+        request = find_request(self.workflows, number, head)
+        return request is not None and not self.workflows.starter.peer.replica.runs.has_ended(request)
+
     async def _withdraw_request(self, number: int, head: str) -> None:
         peer, request = self.workflows.starter.peer, find_request(self.workflows, number, head)
-        is_waiting = request is not None and not peer.replica.runs.has_ended(request)
+        is_waiting = self._is_waiting(number, head)
         if is_waiting and request and request.origin and peer.replica.local.may_change((request.origin.submitter,)):
             await peer.cancel(request.id, PULL_REQUEST_CLOSED)
 
