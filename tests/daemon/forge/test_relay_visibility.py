@@ -43,6 +43,12 @@ ANSWERS = {
             {"units_map": "SECRET", "organization": {"id": 1, "username": "", "email": "SECRET"}}
         ],
     },
+    "/commits/abc/pulls": [
+        {"title": "own", "base": {"repo": {"full_name": "acme/app", "private": True}}},
+        {"title": "SECRET", "base": {"repo": {"full_name": "parent/app", "private": True}}},
+        {"title": "SECRET", "base": {"repo": None}},
+    ],
+    "/commits/def/pulls": [{"title": "own", "base": {"repo": {"full_name": "public/app", "private": False}}}],
     "/pulls/1/reviews": [{"state": "COMMENTED", "body": "own"}, PENDING],
     "/pulls/1/reviews/2": PENDING,
     "/pulls/1/reviews/2/comments": [{"body": "SECRET"}],

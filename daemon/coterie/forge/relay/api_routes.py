@@ -29,6 +29,7 @@ RouteKind = Literal[
     "events",
     "linked",
     "lookup",
+    "associated",
 ]
 """Selects the checks of a write (`api_writes.py`), and what is removed from an answer (`visibility.py`)."""
 
@@ -68,7 +69,7 @@ ROUTES: Final = (
     ApiRoute(_READ, rf"/commits/{_REF}/status(?:es)?|/statuses/{_REF}", ("statuses", "contents")),
     ApiRoute(_READ, rf"/commits/{_REF}/check-(?:runs|suites)", ("checks",)),
     ApiRoute(_READ, r"/check-runs/\d+(?:/annotations)?|/check-suites/\d+(?:/check-runs)?", ("checks",)),
-    ApiRoute(_READ, rf"/commits/{_REF}/pulls?", _PULLS),
+    ApiRoute(_READ, rf"/commits/{_REF}/pulls?", _PULLS, "associated"),
     ApiRoute(_READ, rf"/branches(?:/(?!.*/protection(?:/|$)){_REF})?", ("contents",)),
     ApiRoute(_READ, rf"/commits(?:/{_REF})?|/(?:compare|tags)/{_REF}", ("contents",)),
     ApiRoute(_READ, rf"/git/(?:commits|notes|tags|ref)/{_REF}|/git/(?:refs|matching-refs)(?:/{_REF})?", ("contents",)),

@@ -83,6 +83,9 @@ class AnswerFilter:
         if kind in ("release", "review"):
             is_unpublished = item.get("draft") or str(item.get("state")).upper() == "PENDING"
             return not is_unpublished or self._may_see_unpublished(kind)
+        if kind == "associated":  # a fork shares its commits with its parent, which may be private
+            base = (item.get("base") or {}).get("repo") or {}
+            return self._is_own(base.get("full_name")) or base.get("private") is False
         unreadable = self.rules.grant.unreadable_items
         if kind == "events":
             return self._is_own_event(item) and not (
