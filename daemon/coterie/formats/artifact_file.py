@@ -5,6 +5,7 @@ Source: actions/toolkit, packages/artifact/src/internal/download/download-artifa
 """
 
 import hashlib
+import io
 import os
 import shutil
 import zipfile
@@ -13,6 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from coterie.system.symlinks import is_inside
 from coterie_protocols.errors import UserError, show_or_measure
 
 if TYPE_CHECKING:
@@ -26,6 +28,17 @@ NAME_CHARS_MAX: Final = 255
 _NUMBER_BYTES: Final = 6  # JavaScript integers are exact up to 2^53
 _CHUNK_BYTES: Final = 1024 * 1024
 _LOCAL_HEADER_BYTES: Final = 30
+_WRAPPER_READ_BYTES_MAX: Final = 256 * 1024
+"""More than the directory of a zip file with one entry can need."""
+
+
+class _WrapperFile(io.BufferedReader):
+    """A file that claims to wrap one other. A job can forge that, and ZipFile loads a directory of any size."""
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if size is not None and size > _WRAPPER_READ_BYTES_MAX:
+            raise zipfile.BadZipFile("the directory is too large for one file")
+        return super().read(size)
 
 
 def compute_artifact_id(artifact: "Artifact") -> int:
@@ -38,7 +51,7 @@ def find_single_file(archive: Path) -> tuple[str, int, int] | None:
 
     Raise BadZipFile, or ValueError if the archive is marked as a wrapper but does not contain exactly one file.
     """
-    with archive.open("rb") as file:
+    with _WrapperFile(io.FileIO(archive)) as file:
         file.seek(max(0, os.path.getsize(archive) - len(SINGLE_FILE_COMMENT)))
         if file.read() != SINGLE_FILE_COMMENT:
             return None
@@ -109,7 +122,7 @@ def _resolve_target(filename: str, directory: Path, follow_links: bool) -> Path:
     if ".." in name.split("/"):
         raise UserError(f"Malformed extraction path: {name!r} escapes the directory")
     target = directory / name
-    if not follow_links and not target.resolve().is_relative_to(directory.resolve()):
+    if not follow_links and not is_inside(target, directory.resolve()):
         raise UserError(
             f"Malformed extraction path: {name!r} escapes the directory through a symlink", "choose an empty directory"
         )

@@ -8,6 +8,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from coterie.system.symlinks import is_inside
 from coterie_protocols.errors import UserError, suggest_names
 
 _BLOCK_STYLE_KEY: Final = re.compile(r"""^(?:\ufeff)?(?:coterie|"coterie"|'coterie')[ \t]*:(?:[ \t]|$)""", re.MULTILINE)
@@ -96,7 +97,7 @@ def read_workflow_in_tree(directory: Path, name: str) -> str | None:
     path = directory / name
     if name.startswith("/") or ".." in name.split("/") or not os.path.isfile(path):  # `Path.is_file` can raise
         return None
-    return read_workflow_text(path) if path.resolve().is_relative_to(directory.resolve()) else None
+    return read_workflow_text(path) if is_inside(path, directory.resolve()) else None
 
 
 def is_engine_file(text: str) -> bool:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from coterie.runner.built_in import download_artifact
 from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.download_artifact import matches_name
+from coterie.runner.built_in.download_artifact import select_names
 from support.node_packages import install_node_packages, run_node
 
 # Names that start with `.` or `!` are omitted: results differ for them if a pattern starts with an optional part.
@@ -50,10 +50,10 @@ def test_matches_agree_with_minimatch(patterns: list[str]) -> None:
     directory = install_node_packages("@actions/glob@0.7.0")
     expected = json.loads(run_node(directory, SCRIPT, json.dumps({"names": NAMES, "patterns": patterns})))
     for pattern, names in zip(patterns, expected, strict=True):
-        assert (pattern, [name for name in NAMES if matches_name(name, pattern)]) == (pattern, names)
+        assert (pattern, select_names(NAMES, pattern)) == (pattern, names)
 
 
 def test_slow_pattern_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download_artifact, "MATCH_S_MAX", 0.01)
     with pytest.raises(ActionFailed, match="timed out"):
-        matches_name("a" * 100 + "b!", "*(*a)b?(x)")
+        select_names(["a" * 100 + "b!"], "*(*a)b?(x)")

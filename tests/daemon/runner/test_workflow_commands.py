@@ -197,3 +197,12 @@ def test_annotations_are_limited_to_ten_per_level() -> None:
     levels = [annotation.level for annotation in step.output.annotations.items]
     assert {level: levels.count(level) for level in set(levels)} == {"error": 10, "warning": 10, "notice": 10}
     assert max(len(annotation.message) for annotation in step.output.annotations.items) == 4096
+
+
+@pytest.mark.parametrize("command", ["set-output name=n{}", "save-state name=n{}", "set-env name=n{}", "add-path {}"])
+def test_the_values_that_commands_store_are_limited(command: str) -> None:
+    step = StepHarness(ACTIONS_ALLOW_UNSECURE_COMMANDS="true")
+    step.emit(*(f"::{command.format(number)}::{'x' * 2**20}" for number in range(10)))
+    effects = step.effects
+    assert len([*effects.outputs, *effects.state, *effects.env, *effects.path]) == 7
+    assert "more than" in (step.failure or "")

@@ -9,6 +9,7 @@ from coterie.engine.files.file_text import FileText
 from coterie.engine.files.parser import WorkflowFileParser
 from coterie.engine.model import WorkflowSpec
 from coterie.engine.planning.spec_values import ID_CHARS_MAX, InvalidSpec
+from coterie.system.symlinks import resolve_links
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
 
@@ -88,8 +89,8 @@ def _parse_spec(text: str, name: str, base_dir: Path | None, included: _IncludeC
 
 def _include(file: str, base_dir: Path, included: _IncludeContext) -> WorkflowSpec | str:
     """Return the included workflow or an error message."""
-    path = (base_dir / file).resolve()
-    if not path.is_relative_to(included.root):
+    path = resolve_links(base_dir / file)
+    if path is None or not path.is_relative_to(included.root):
         return f"included file '{file}' is outside the workflow's directory"
     if path in included.stack:
         names = " -> ".join(ancestor.name for ancestor in (*included.stack[included.stack.index(path) :], path))

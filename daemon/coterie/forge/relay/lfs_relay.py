@@ -26,6 +26,7 @@ from coterie.forge.relay.ref_names import is_valid_ref
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream, read_json
 from coterie.runner.service.http import CHUNK_BYTES, FilePart, HttpRequest, Response
+from coterie.system.symlinks import resolve_links
 
 LFS_PATH: Final = "/info/lfs/"
 OBJECT_BYTES_MAX: Final = 5 * 1024**3
@@ -147,8 +148,8 @@ class LfsRelay:
     def _locate(self, oid: str) -> Path:
         """Return the path of an object. Raise RelayError if a symlink leads out of the repository."""
         git_dir = self.rules.grant.git_dir.resolve()
-        path = (git_dir / "lfs/objects" / oid[:2] / oid[2:4] / oid).resolve()
-        if not path.is_relative_to(git_dir):
+        path = resolve_links(git_dir / "lfs/objects" / oid[:2] / oid[2:4] / oid)
+        if path is None or not path.is_relative_to(git_dir):
             raise RelayError("the repository's Git LFS objects are outside its directory")
         return path
 

@@ -14,8 +14,8 @@ from typing import Final
 from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.known_values import UNKNOWN, VALUES_CHARS_MAX
 from coterie.local.prediction.shell_commands import parse_script
-from coterie.runner.built_in.version_file import get_nested
 from coterie.runner.job_helpers.as_root import parse_sudo_arguments
+from coterie.runner.job_helpers.version_files import get_nested
 from coterie.sandbox.untrusted_files import read_guarded
 
 FILE_BYTES_MAX: Final = 512 * 1024

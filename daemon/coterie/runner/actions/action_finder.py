@@ -16,7 +16,12 @@ from coterie.runner.actions.action_sources import ActionNotFound, ActionSources,
 from coterie.runner.actions.reporting_actions import find_matching_pattern, format_skip_caveat
 from coterie.runner.built_in import is_built_in, load_built_in
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance
-from coterie.sandbox.untrusted_files import is_free_of_symlinks, move_directory_into, read_guarded
+from coterie.sandbox.untrusted_files import (
+    create_temporary_tree,
+    is_free_of_symlinks,
+    move_directory_into,
+    read_guarded,
+)
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie.system.input_files import read_workflow_in_tree
@@ -171,10 +176,10 @@ class ActionFinder:
         """Return the lockfile beside a workflow of another repository, without showing that repository to the job."""
         with (
             translate_disk_errors(self._staging_dir),
-            tempfile.TemporaryDirectory(prefix=".lock-", dir=self._staging_dir, ignore_cleanup_errors=True) as temp_dir,
+            create_temporary_tree(self._staging_dir, ".lock-") as temp_dir,
         ):
             try:
-                root = await self.sources.download(workflow, Path(temp_dir), self._write)
+                root = await self.sources.download(workflow, temp_dir, self._write)
             except ActionNotFound as error:  # only the submitter needs access to a called workflow
                 if self.sources.trace is not None:
                     self.sources.trace.block(f"it could not read {self._lock_name}")

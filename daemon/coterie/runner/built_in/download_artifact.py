@@ -5,6 +5,7 @@ Source: actions/download-artifact, action.yml and src/download-artifact.ts; acti
 
 import os
 import re
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -100,9 +101,14 @@ def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
         return _select_by_id(call, available, ids)
     if pattern:
         call.write(f"Filtering artifacts by pattern '{pattern}'")
-        return [artifact for artifact in available if matches_name(artifact.name, pattern)]
+        return _select_by_pattern(available, pattern)
     call.write("No input name, artifact-ids or pattern filtered specified, downloading all artifacts")
     return available
+
+
+def _select_by_pattern(available: Sequence[Artifact], pattern: str) -> Sequence[Artifact]:
+    names = set(select_names((artifact.name for artifact in available), pattern))
+    return [artifact for artifact in available if artifact.name in names]
 
 
 def _select_by_id(call: ActionCall, available: Sequence[Artifact], ids: str) -> Sequence[Artifact]:
@@ -179,7 +185,7 @@ DOWNLOAD_ARTIFACT: Final = BuiltInAction(
 async def _merge(call: ActionCall) -> None:
     name, pattern = get_input(call, "name", "merged-artifacts"), get_input(call, "pattern", "*")
     separate, delete = get_boolean_input(call, "separate-directories"), get_boolean_input(call, "delete-merged")
-    artifacts = [artifact for artifact in call.store.list_artifacts() if matches_name(artifact.name, pattern)]
+    artifacts = _select_by_pattern(call.store.list_artifacts(), pattern)
     if not artifacts:
         raise ActionFailed(f"No artifacts found matching pattern '{pattern}'")
     if separate:
@@ -203,20 +209,33 @@ MERGE_ARTIFACTS: Final = BuiltInAction(
 )
 
 
-MATCH_S_MAX: Final = 0.1
-"""The timeout for one match. Nested groups such as `*(*a)` can cause catastrophic backtracking."""
+MATCH_S_MAX: Final = 1.0
+"""The CPU time for all matches of one pattern. Nested groups such as `*(*a)` can cause catastrophic backtracking."""
+PATTERN_CHARS_MAX: Final = 2048
+EXPANDED_CHARS_MAX: Final = 64 * 1024
+"""The limit on a pattern with its braces expanded, and on each regular expression. Compiling has no timeout."""
 _FLAGS: Final = fnmatch.BRACE | fnmatch.EXTMATCH | fnmatch.CASE | fnmatch.FORCEUNIX
 
 
-def matches_name(name: str, pattern: str) -> bool:
-    """Return whether `name` matches the glob `pattern`. Raise ActionFailed if matching times out."""
+def select_names(names: Iterable[str], pattern: str) -> list[str]:
+    """Return the names that match the glob `pattern`. Raise ActionFailed if that would take too long."""
     if pattern.startswith("#"):
-        return False  # a comment
+        return []  # a comment
+    if len(pattern) > PATTERN_CHARS_MAX:
+        raise ActionFailed(f"the pattern is longer than {PATTERN_CHARS_MAX} characters")
     positive_pattern = pattern.lstrip("!")
     negated = (len(pattern) - len(positive_pattern)) % 2 == 1
-    expressions, _ = fnmatch.translate(positive_pattern, flags=_FLAGS)
+    until_s = time.thread_time() + MATCH_S_MAX
+
+    def matches(expression: str, name: str) -> bool:
+        if (remaining_s := until_s - time.thread_time()) <= 0 or len(expression) > EXPANDED_CHARS_MAX:
+            raise TimeoutError
+        return regex.fullmatch(expression, name, timeout=remaining_s) is not None
+
     try:
-        matched = any(regex.fullmatch(expression, name, timeout=MATCH_S_MAX) for expression in expressions)
+        expressions, _ = fnmatch.translate(
+            positive_pattern, flags=_FLAGS, limit=EXPANDED_CHARS_MAX // max(len(pattern), 64)
+        )
+        return [name for name in names if any(matches(expression, name) for expression in expressions) != negated]
     except TimeoutError:
         raise ActionFailed(f"matching the pattern '{pattern}' timed out") from None
-    return matched != negated

@@ -7,14 +7,15 @@ from typing import Final
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_input, get_lenient_boolean_input
 from coterie.runner.built_in.cache import restore_packages, save_packages
 from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, is_at_least, read_output, set_up_tool
-from coterie.runner.built_in.version_file import parse_tool_version, read_version_file
+from coterie.runner.built_in.version_file import parse_version_file, read_version_file
+from coterie.runner.job_helpers.version_files import parse_tool_version
 
 _TOOLCHAIN_SINCE: Final = 6
 """The first version of the action that reads the `toolchain` directive and stops Go from switching toolchains."""
 
 
 async def _set_up_go(call: ActionCall) -> None:
-    request, fallback = _get_request(call)
+    request, fallback = await _get_request(call)
     options = {"go-download-base-url": get_input(call, "go-download-base-url"), "fallback": fallback}
     go = await set_up_tool(call, "go", request, options)
     call.outputs["go-version"] = go.version
@@ -33,7 +34,7 @@ async def _set_up_go(call: ActionCall) -> None:
             call.warn(f"Restore cache failed: {error}")
 
 
-def _get_request(call: ActionCall) -> tuple[str, str]:
+async def _get_request(call: ActionCall) -> tuple[str, str]:
     """Return the requested version, and the range of versions that can also build the module."""
     if request := get_input(call, "go-version"):
         if get_input(call, "go-version-file"):
@@ -44,7 +45,7 @@ def _get_request(call: ActionCall) -> tuple[str, str]:
         return "x", ""
     name, content = version_file
     if os.path.splitext(name)[1] not in (".mod", ".work"):
-        return parse_tool_version(content, "golang|go"), ""
+        return await parse_version_file(call, parse_tool_version, content, "golang|go"), ""
     directives: dict[str, str] = dict(re.findall(r"^(go|toolchain)[ \t]+(?:go)?(\d[\w.]*)", content, re.MULTILINE))
     if "go" not in directives:
         raise ActionFailed(f"{name} has no `go` directive")

@@ -16,7 +16,8 @@ from coterie.runner.built_in.action import (
 from coterie.runner.built_in.cache import restore_packages, save_packages
 from coterie.runner.built_in.helper_process import run_helper
 from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, Installation, set_up_tool
-from coterie.runner.built_in.version_file import parse_java_version, read_version_file
+from coterie.runner.built_in.version_file import parse_version_file, read_version_file
+from coterie.runner.job_helpers.version_files import parse_java_version
 from coterie.system.machine import get_architecture
 
 _CACHES: Final = {
@@ -34,7 +35,7 @@ async def _set_up_java(call: ActionCall) -> None:
     if package not in ("jdk", "jre"):
         call.warn(f"java-package '{package}' is not supported; using a plain JDK.")
     installations: dict[str, Installation] = {}
-    for request in get_multiline_input(call, "java-version") or [_read_version(call)]:
+    for request in get_multiline_input(call, "java-version") or [await _read_version(call)]:
         range_, early_access, _ = re.sub(r"^1\.(?=[678]\b)", "", request).partition("-ea")
         options: dict[str, str | bool] = {
             "distribution": distribution.lower(),
@@ -57,11 +58,11 @@ async def _set_up_java(call: ActionCall) -> None:
         )
 
 
-def _read_version(call: ActionCall) -> str:
+async def _read_version(call: ActionCall) -> str:
     version_file = read_version_file(call, "java-version-file")
     if version_file is None:
         raise ActionFailed("java-version or java-version-file input expected")
-    if version := parse_java_version(version_file[1]):
+    if version := await parse_version_file(call, parse_java_version, version_file[1]):
         return version
     raise ActionFailed(f"No supported version was found in file {version_file[0]}")
 

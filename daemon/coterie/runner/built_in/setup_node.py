@@ -16,13 +16,8 @@ from coterie.runner.built_in.action import (
 from coterie.runner.built_in.cache import NoDependencyFiles, restore_packages, save_packages
 from coterie.runner.built_in.helper_process import generate_file_name
 from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, is_at_least, read_output, set_up_tool
-from coterie.runner.built_in.version_file import (
-    get_nested,
-    parse_node_version,
-    read_project_file,
-    read_version_file,
-    to_list,
-)
+from coterie.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
+from coterie.runner.job_helpers.version_files import get_nested, parse_node_version, to_list
 
 _LTS_NAMES: Final = "argon boron carbon dubnium erbium fermium gallium hydrogen iron jod krypton"
 _LTS_MAJORS: Final = {f"lts/{name}": str(4 + 2 * index) for index, name in enumerate(_LTS_NAMES.split())}
@@ -35,7 +30,7 @@ _LOCK_FILES: Final = {
 
 
 async def _set_up_node(call: ActionCall) -> None:
-    request = _get_request(call).lower()
+    request = (await _get_request(call)).lower()
     options = {name: get_input(call, name) for name in ("mirror", "mirror-token")}
     node = await set_up_tool(call, "node", _LTS_MAJORS.get(request, request), options)
     call.path.append(f"{node.directory}/bin")
@@ -52,7 +47,7 @@ async def _set_up_node(call: ActionCall) -> None:
             call.warn(f"Not caching npm packages: {error}")
 
 
-def _get_request(call: ActionCall) -> str:
+async def _get_request(call: ActionCall) -> str:
     if request := get_input(call, "node-version"):
         if get_input(call, "node-version-file"):
             call.warn("Both node-version and node-version-file are specified; only node-version is used.")
@@ -61,13 +56,14 @@ def _get_request(call: ActionCall) -> str:
     if version_file is None:
         return "x"
     name, content = version_file
-    version = parse_node_version(content)
+    version = await parse_version_file(call, parse_node_version, content)
     if (
         not version
         and content.lstrip().startswith("{")
         and (base := get_nested(json.loads(content), "volta", "extends"))
     ):
-        version = parse_node_version(read_project_file(call, os.path.join(os.path.dirname(name), str(base))) or "")
+        content = read_project_file(call, os.path.join(os.path.dirname(name), str(base))) or ""
+        version = await parse_version_file(call, parse_node_version, content)
     if not version:
         call.warn(f"Could not determine node version from {name}. Falling back to the newest installed version.")
     return version or "x"

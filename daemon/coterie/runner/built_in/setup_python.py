@@ -15,7 +15,8 @@ from coterie.runner.built_in.action import (
 )
 from coterie.runner.built_in.cache import restore_packages, save_packages
 from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, Installation, read_output, set_up_tool
-from coterie.runner.built_in.version_file import parse_python_versions, read_project_file, read_version_file
+from coterie.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
+from coterie.runner.job_helpers.version_files import parse_python_versions
 
 _PYPY: Final = re.compile(r"pypy-?(\d+(?:\.\d+){0,2})(?:-v?(.+))?")
 _FREE_THREADED: Final = re.compile(r"(?<=\d)t(?=-dev$|$)")
@@ -27,7 +28,8 @@ _DEPENDENCY_FILES: Final = {
 
 
 async def _set_up_python(call: ActionCall) -> None:
-    installations = [await set_up_tool(call, "python", *_parse_request(call, text)) for text in _get_requests(call)]
+    requests = await _get_requests(call)
+    installations = [await set_up_tool(call, "python", *_parse_request(call, text)) for text in requests]
     default = installations[-1]
     python = f"{default.directory}/bin/python"
     call.outputs.update({"python-version": default.version, "python-path": python})
@@ -44,7 +46,7 @@ async def _set_up_python(call: ActionCall) -> None:
         await _install_packages(call, python, packages)
 
 
-def _get_requests(call: ActionCall) -> list[str]:
+async def _get_requests(call: ActionCall) -> list[str]:
     if requests := get_multiline_input(call, "python-version"):
         if get_input(call, "python-version-file"):
             call.warn("Both python-version and python-version-file are specified; only python-version is used.")
@@ -53,7 +55,7 @@ def _get_requests(call: ActionCall) -> list[str]:
         ".python-version",
         read_project_file(call, ".python-version") or "",
     )
-    requests = parse_python_versions(name, content)
+    requests = await parse_version_file(call, parse_python_versions, name, content)
     if not requests:
         call.warn(f"Neither python-version nor {name} specifies a version; using the newest installed Python.")
     return requests or ["x"]

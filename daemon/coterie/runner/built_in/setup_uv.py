@@ -14,12 +14,8 @@ from coterie.runner.built_in.action import (
 from coterie.runner.built_in.cache import NoDependencyFiles, restore_packages, save_packages
 from coterie.runner.built_in.helper_process import run_helper
 from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, get_tool_locations, read_output, set_up_tool
-from coterie.runner.built_in.version_file import (
-    parse_python_versions,
-    parse_uv_version,
-    read_project_file,
-    read_version_file,
-)
+from coterie.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
+from coterie.runner.job_helpers.version_files import parse_python_versions, parse_uv_version
 from coterie.runner.jobs.hosted_tools import PYTHON_SHIMS_DIR
 
 _DEPENDENCY_FILES: Final = (
@@ -32,7 +28,7 @@ _FROM_PACKAGE_INDEX: Final = "uv is installed from the Python package index"
 async def _set_up_uv(call: ActionCall) -> None:
     directory = _resolve_path(call, get_input(call, "working-directory", "."), str(call.source_dir))
     version_file = read_version_file(call, "version-file", directory)
-    request = get_input(call, "version") or _read_uv_version(call, version_file, directory)
+    request = get_input(call, "version") or await _read_uv_version(call, version_file, directory)
     strategy = get_input(call, "resolution-strategy", "highest")
     if strategy not in ("highest", "lowest"):
         raise ActionFailed(f"Invalid resolution-strategy: {strategy}. Must be 'highest' or 'lowest'.")
@@ -40,7 +36,7 @@ async def _set_up_uv(call: ActionCall) -> None:
     uv = await set_up_tool(call, "uv", request.removesuffix("-known"), options)
     python = get_input(call, "python-version")
     if not python and version_file and version_file[0].endswith(".tool-versions"):
-        python = next(iter(parse_python_versions(*version_file)), "")
+        python = next(iter(await parse_version_file(call, parse_python_versions, *version_file)), "")
     variables = {
         "UV_PYTHON": python,
         "UV_TOOL_DIR": _resolve_path(call, get_input(call, "tool-dir"), directory),
@@ -67,13 +63,13 @@ def _resolve_path(call: ActionCall, path: str, directory: str) -> str:
     return path and os.path.normpath(os.path.join(directory, expanded))
 
 
-def _read_uv_version(call: ActionCall, version_file: tuple[str, str] | None, directory: str) -> str:
+async def _read_uv_version(call: ActionCall, version_file: tuple[str, str] | None, directory: str) -> str:
     """Read the uv version that the project requires. Default to the latest version."""
     if version_file is not None:
-        if version := parse_uv_version(*version_file):
+        if version := await parse_version_file(call, parse_uv_version, *version_file):
             return version
         raise ActionFailed(f"Could not determine uv version from file: {version_file[0]}")
-    for name in ("uv.toml", "pyproject.toml"):
+    for name in ("uv.toml", "pyproject.toml"):  # these are only searched, so they need no helper
         if version := parse_uv_version(name, read_project_file(call, f"{directory}/{name}") or ""):
             return version
     return "latest"

@@ -22,6 +22,7 @@ from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.untrusted_files import open_directory
 from coterie.sandbox.workspace import Workspace
+from coterie.system.symlinks import resolve_links
 
 _ALLOWED_FLAGS: Final = frozenset(
     {"--init", "--no-healthcheck", "--interactive", "--tty", "--read-only", "-i", "-t", "-it"}
@@ -105,9 +106,9 @@ class ContainerRules:
         if not source.startswith(("/", ".", "~")):
             return text if isinstance(self.engine, JobEngine) else f"{self.owner}-{source}:{target}"
         directory, job_root = os.path.normpath(self.workspace.to_host(source)), os.path.realpath(self.workspace.root)
-        if (resolved := os.path.realpath(directory)).startswith(job_root + "/"):
+        if (resolved := resolve_links(Path(directory))) and Path(job_root) in resolved.parents:
             try:  # Docker creates it too. A container that is already running may add symlinks meanwhile.
-                with open_directory(Path(job_root), Path(resolved).relative_to(job_root).parts, creates=True):
+                with open_directory(Path(job_root), resolved.relative_to(job_root).parts, creates=True):
                     pass
             except OSError as error:
                 raise JobStepFailed(f"cannot create the directory of volume '{text}': {error.strerror}") from None

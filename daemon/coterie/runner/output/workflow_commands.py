@@ -3,7 +3,6 @@
 Source: actions/runner, src/Runner.Worker/{ActionCommandManager,Handlers/OutputManager}.cs and ActionCommand.cs.
 """
 
-import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,10 +15,11 @@ from coterie.runner.output.masks import Masker
 from coterie.runner.output.matcher_file import BadMatcher, MatcherFile, read_matchers
 from coterie.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
 from coterie.runner.output.step_records import StepOutput, build_annotation
-from coterie.runner.steps.environment_files import ENV_BLOCKED
+from coterie.runner.steps.environment_files import ENV_BLOCKED, FILE_BYTES_MAX
 from coterie.runner.steps.step_use import StepEffects
 from coterie.sandbox.output_reader import OutputListener
 from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT
+from coterie.system.symlinks import resolve_links
 from coterie_protocols.scheduling.step_records import Level
 
 
@@ -58,6 +58,7 @@ BAD_TOKEN: Final = (
     "#example-stopping-and-starting-workflow-commands or opt into insecure command execution by setting the "
     f"`{UNSECURE_STOP_VARIABLE}` environment variable to `true`."
 )
+_STORING_COMMANDS: Final = frozenset(("set-output", "save-state", "set-env", "add-path"))
 _NO_HINTS: Final[Mapping[str, str]] = {}
 _MASKED_TOKEN_CHARS_MIN: Final = 7
 """Shorter stop-commands tokens are not masked, because they could be ordinary words in the log."""
@@ -103,6 +104,7 @@ class CommandReader:
         self._debug = env.get(DEBUG_VARIABLE) == "1"
         self._echo = self._debug
         self._stop_token = ""
+        self._stored_chars = 0
         matchers.start_step()
 
     def create_listener(self) -> OutputListener:
@@ -140,8 +142,8 @@ class CommandReader:
     @cached_property
     def _real_workspace(self) -> Path:
         """A step can replace the workspace with a symlink, and annotations name the files that they find in it."""
-        path = Path(os.path.realpath(self._workspace))
-        return path if path.is_relative_to(self._readable_root) else self._readable_root
+        path = resolve_links(self._workspace)
+        return path if path and path.is_relative_to(self._readable_root) else self._readable_root
 
     def _handle_plain_line(self, line: str) -> None:
         if not self._matchers:
@@ -169,6 +171,10 @@ class CommandReader:
             self.failure = self.failure or str(error)
 
     def _execute(self, command: WorkflowCommand, line: str) -> None:
+        if command.name in _STORING_COMMANDS:  # they have the limit of the files that replace them
+            self._stored_chars += len(line)
+            if self._stored_chars > FILE_BYTES_MAX:
+                raise BadCommand(f"the step's commands store more than {FILE_BYTES_MAX} characters; use an artifact")
         match command.name:
             case "add-mask":
                 self._add_mask(command.data)

@@ -20,6 +20,7 @@ import trio
 from coterie.runner.output.masks import Masker
 from coterie.sandbox.untrusted_files import open_guarded, read_guarded
 from coterie.sandbox.workspace import Workspace
+from coterie.system.symlinks import is_inside
 from coterie_protocols.scheduling.step_records import JobTests
 
 ENTRIES_MAX: Final = 300_000
@@ -88,7 +89,7 @@ class ReportSearch:
         """Yield each new XML file, and the Git directory of the work tree that it is in, if any."""
         workspace, remaining = self._workspace, ENTRIES_MAX
         tops = {workspace.source: DEPTH_MAX, workspace.temp: TEMP_DEPTH_MAX, workspace.system_temp: TEMP_DEPTH_MAX}
-        pending = deque((str(top), depth, "") for top, depth in tops.items() if _is_inside(top, root))
+        pending = deque((str(top), depth, "") for top, depth in tops.items() if is_inside(top, root))
         while pending:
             directory, depth, git_dir = pending.popleft()
             entries: list[os.DirEntry[str]] = []
@@ -114,10 +115,6 @@ class ReportSearch:
         return self._started_ns <= modified_ns <= changed_ns and not any(
             modified_ns in period or changed_ns in period for period in self._imports
         )
-
-
-def _is_inside(directory: Path, root: Path) -> bool:
-    return Path(os.path.realpath(directory)).is_relative_to(root)
 
 
 def _format_index_fields(status: os.stat_result) -> bytes:
