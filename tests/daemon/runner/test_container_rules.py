@@ -1,6 +1,5 @@
 """Tests the rules for container options: resource limits, and options that would escape the sandbox."""
 
-import os
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from coterie.sandbox.gpu_pool import GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.workspace import Workspace
 from coterie.system.gpus import GpuDevice
+from coterie.system.symlinks import resolve_links
 from coterie_protocols.resources import Gpu
 
 ENGINE = Engine("podman", True, "5", False, frozenset({"memory", "cpu", "pids"}))
@@ -143,20 +143,20 @@ def test_finds_the_error_line_in_engine_output() -> None:
 def test_a_volume_is_not_created_through_a_link_that_appears_after_the_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    root, outside, realpath = tmp_path / "job", tmp_path / "outside", os.path.realpath
+    root, outside = tmp_path / "job", tmp_path / "outside"
     root.mkdir()
     outside.mkdir()
     rules = replace(make_rules(), workspace=Workspace(root))
     rules.resolve_volume(f"{root}/plain/new:/data")
     assert (root / "plain/new").is_dir()
 
-    def resolve_and_swap(path: str, *, strict: bool = False) -> str:
-        resolved = realpath(path, strict=strict)
-        if resolved == f"{root}/swapped/new":  # as a service container can
+    def resolve_and_swap(path: Path) -> Path | None:
+        resolved = resolve_links(path)
+        if resolved == root / "swapped/new":  # as a service container can
             (root / "swapped").symlink_to(outside)
         return resolved
 
-    monkeypatch.setattr("coterie.runner.containers.rules.os.path.realpath", resolve_and_swap)
+    monkeypatch.setattr("coterie.runner.containers.rules.resolve_links", resolve_and_swap)
     with pytest.raises(JobStepFailed, match="cannot create"):
         rules.resolve_volume(f"{root}/swapped/new:/data")
     assert not list(outside.iterdir())
