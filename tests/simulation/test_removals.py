@@ -3,10 +3,11 @@
 import pytest
 
 from coterie_protocols.clock.ops import Role
+from coterie_protocols.membership.authority import extract_authority_ops, resolve_authority
 from simulation.end import check_final_state
 from simulation.faults import Crash, MessageLoss, Partition
 from simulation.runner import Work
-from simulation.swarm import Member, Swarm, SwarmSettings
+from simulation.swarm import Member, Swarm, SwarmSettings, create_coterie
 from simulation.workloads import independent_submit
 from support.nightly import mark_nightly
 
@@ -74,5 +75,71 @@ def test_admins_remove_each_other_on_both_sides_of_a_split(seed: int) -> None:
         check_final_state(swarm)
         members = swarm.machines["m3"].replica.state.members
         assert members.keys() == {machine.peer_id for machine in swarm.machines.values()}
+
+    swarm.run(scenario)
+
+
+RULES_TOPIC = "shared/index"
+ADMINS = (Member("founder"), Member("anna", ADMIN), Member("ben", ADMIN), Member("m0"))
+
+
+async def set_rules(swarm: Swarm, by: str, rules: str) -> None:
+    peer = swarm.machines[by].peer
+    assert peer is not None
+    await peer.write_notes(RULES_TOPIC, {"prod": rules})
+
+
+def read_rules(swarm: Swarm, *names: str) -> set[str]:
+    notes = (swarm.machines[name].replica.state.get_note(RULES_TOPIC, "prod") for name in names or swarm.machines)
+    return {note.text if note else "" for note in notes}
+
+
+@pytest.mark.parametrize("seed", [0, *mark_nightly([1])])
+def test_all_members_return_to_the_earlier_rules_of_a_removed_admin(seed: int) -> None:
+    split = Partition(frozenset({"founder", "anna"}), frozenset({"ben", "m0"}), 10.0, 15.0)
+    swarm = Swarm(SwarmSettings(seed=seed, acquainted=True), ADMINS, [split])
+
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(5)
+        await set_rules(swarm, "ben", "earlier")
+        await swarm.until(11)
+        await set_rules(swarm, "ben", "voided")
+        await remove(swarm, "founder", "ben")
+        await swarm.until(14)
+        assert (read_rules(swarm, "anna"), read_rules(swarm, "m0")) == ({"earlier"}, {"voided"})
+        await swarm.until(60)
+        without(swarm, "ben")
+        await swarm.wait_for_quiescence()
+        assert read_rules(swarm) == {"earlier"}
+
+    swarm.run(scenario)
+
+
+def rank_admins(seed: int) -> list[str]:
+    """Return the invited admins, the higher-ranking one first."""
+    coterie = create_coterie(seed)
+    events = [coterie.genesis, *(coterie.entry(coterie.key(member.name), member) for member in ADMINS[1:])]
+    ranking = resolve_authority(op for event in events for op in extract_authority_ops(event)).ranking
+    return sorted(("anna", "ben"), key=lambda name: ranking.index(coterie.key(name).peer_id))
+
+
+@pytest.mark.parametrize("seed", [0, *mark_nightly([1])])
+def test_all_members_apply_the_rules_of_an_admin_whose_removal_is_voided(seed: int) -> None:
+    stolen, junior = rank_admins(seed)
+    split = Partition(frozenset({"founder", junior}), frozenset({stolen, "m0"}), 10.0, 15.0)
+    swarm = Swarm(SwarmSettings(seed=seed, acquainted=True), ADMINS, [split])
+
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(5)
+        await set_rules(swarm, junior, "earlier")
+        await swarm.until(11)
+        await remove(swarm, stolen, junior)
+        await set_rules(swarm, junior, "tightened")
+        await swarm.until(12)
+        await remove(swarm, "founder", stolen)
+        await swarm.until(60)
+        without(swarm, stolen)
+        await swarm.wait_for_quiescence()
+        assert read_rules(swarm) == {"tightened"}
 
     swarm.run(scenario)

@@ -16,7 +16,7 @@ from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC
+from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC, is_record_topic
 from coterie_protocols.scheduling.repositories import TOPIC_PREFIX as REPOSITORY_TOPIC_PREFIX
 
 NAMES_TOPIC: Final = "names"
@@ -77,8 +77,8 @@ _Entry = tuple[tuple[int, Cid, int], NoteValue, Header]
 class NoteIndex:
     """Stores the newest note per key and author, because any author may later turn out to be unauthorized.
 
-    The topics of admins also keep the notes that an author has replaced. A removal can void the replacement, and an
-    environment must then not be left without its rules.
+    Protective topics keep all notes until they are pruned. A removal can void a note, and a higher-ranking admin can
+    void that removal, so which of an author's notes counts is not known when they arrive.
     """
 
     def __init__(self) -> None:
@@ -87,17 +87,16 @@ class NoteIndex:
         """By topic, key and author, oldest first."""
 
     def add(self, header: Header, index: int, op: Note, authority: Authority) -> None:
-        """Record op `index` of an event. An unauthorized note never replaces an earlier one."""
-        order = header.lamport, header.cid, index
+        """Record op `index` of an event. An unauthorized note never displaces an earlier one."""
+        order, keeps_all = (header.lamport, header.cid, index), _is_protective(op.topic)
         topic = self._notes.setdefault(op.topic, {})
         for key, text in op.entries.items():
-            is_authorized = is_note_authorized(header, op.topic, key, text, authority)
             by_author = topic.setdefault(key, {})
             entry: _Entry = order, NoteValue(text, header.time_ms), header
             known = by_author.setdefault(header.author, entry)
-            if is_authorized and known[0] != order:
+            if known[0] != order and (keeps_all or is_note_authorized(header, op.topic, key, text, authority)):
                 older, by_author[header.author] = (known, entry) if known[0] < order else (entry, known)
-                if op.topic.startswith(SHARED_TOPIC_PREFIX):
+                if keeps_all:
                     insort(self._replaced.setdefault((op.topic, key, header.author), []), older, key=_get_order)
 
     def prune(self, horizon: Horizon, authority: Authority) -> None:
@@ -134,6 +133,15 @@ class NoteIndex:
 
 def _get_order(entry: _Entry) -> tuple[int, Cid, int]:
     return entry[0]
+
+
+def _is_protective(topic: str) -> bool:
+    """Return whether losing a note of this topic could grant access. Other topics change too often to keep them all."""
+    return (
+        topic.startswith((SHARED_TOPIC_PREFIX, SIGN_OUTS_TOPIC_PREFIX))
+        or topic == LINK_GENERATIONS_TOPIC
+        or is_record_topic(topic)
+    )
 
 
 def is_note_authorized(header: Header, topic: str, key: str, text: str, authority: Authority) -> bool:

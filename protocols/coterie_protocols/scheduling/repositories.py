@@ -112,6 +112,11 @@ def build_topic(repository_id: str, subject: str = "record") -> str:
     return f"{TOPIC_PREFIX}{repository_id}/{subject}"
 
 
+def is_record_topic(topic: str) -> bool:
+    """Return whether a topic has the index of repositories or the record of one."""
+    return topic in (INDEX_TOPIC, build_topic(topic.removeprefix(TOPIC_PREFIX).partition("/")[0]))
+
+
 def build_discovery_topic(hosted_name: str) -> str:
     """Return the topic under which members of every release keep a discovered repository's cursors."""
     return f"repository {hosted_name}"[:NOTE_CHARS_MAX]

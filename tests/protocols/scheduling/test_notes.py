@@ -10,6 +10,7 @@ from coterie_protocols.clock.ops import Checkpoint, Note
 from coterie_protocols.effects import Reply
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.notes import NoteValue
+from coterie_protocols.scheduling.repositories import INDEX_TOPIC, build_topic
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import NoteWritten
 from protocols.builders import EventBuilder, key
@@ -70,6 +71,31 @@ def test_a_removal_leaves_the_last_valid_shared_note_in_any_order(seed: int, las
     shuffled.receive_all(pen.events, Random(seed))
     for state in (observe(pen).state, shuffled.state):
         assert texts(state, "shared/index") == ({} if last == 3 else {"a": str(last)})
+
+
+PROTECTIVE_TOPICS = ["shared/index", "sign-outs/forge/7", "run link generations", INDEX_TOPIC, build_topic("id")]
+
+
+@pytest.mark.parametrize("topic", PROTECTIVE_TOPICS)
+def test_a_voided_note_leaves_the_earlier_protection(topic: str) -> None:
+    pen, name = EventBuilder(), key(2).peer_id
+    pen.join(2, "admin", "submit")
+    valid, _ = (pen.write(2, Note(topic, {name: text})) for text in ("1", "2"))
+    pen.remove(1, 2, valid)
+    assert texts(observe(pen).state, topic) == {name: "1"}
+
+
+@pytest.mark.parametrize("topic", PROTECTIVE_TOPICS)
+def test_a_note_counts_once_the_removal_of_its_author_is_voided(topic: str) -> None:
+    pen, name = EventBuilder(), key(3).peer_id
+    senior = pen.join(2, "admin", "submit")
+    pen.join(3, "admin", "submit", issuer=2)
+    first = pen.write(3, Note(topic, {name: "1"}))
+    pen.remove(2, 3)
+    second = pen.write(3, Note(topic, {name: "2"}), parents=[first])
+    assert texts(observe(pen).state, topic) == {name: "1"}
+    pen.remove(1, 2, senior, keep=[3], parents=[second])
+    assert texts(observe(pen).state, topic) == {name: "2"}
 
 
 @pytest.mark.parametrize("old_count", range(1, 5))
