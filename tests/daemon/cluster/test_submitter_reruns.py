@@ -134,3 +134,17 @@ async def test_a_member_that_only_submits_saves_no_cache_that_another_members_ru
         own = resolve_authority(submitter, await submitter.submit(PLAIN)).cache_scopes
     assert own[0] not in others
     assert own[1::2] == others
+
+
+async def test_a_rerun_whose_first_attempt_is_gone_does_not_count_as_a_pollers(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team = Team(tmp_path)
+    first, plan = await start_first_run(team, is_polled=False)
+    async with team.start(ADMIN) as admin:
+        orphan = await rerun_and_cancel(admin, first, plan, "unknown predecessor")
+        others = resolve_authority(admin, first).cache_scopes
+        assert resolve_authority(admin, await rerun_and_cancel(admin, first, plan, "")).cache_scopes == others
+        own = resolve_authority(admin, orphan).cache_scopes
+    assert own[0] not in others
+    assert own[1::2] == others

@@ -1,7 +1,7 @@
 """What the clock says about the members and the earlier attempts behind a run, whatever its plan claims."""
 
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import filterfalse, takewhile
 
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
@@ -33,15 +33,23 @@ def list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
     return tuple(dict.fromkeys(causers))
 
 
+def list_non_pollers(run: Run, replica: Replica) -> list[str]:
+    """Return the causers that cannot read the secrets of other members' runs anyway.
+
+    Anyone may have chosen the files of a pruned attempt, so its ID stands in for them.
+    """
+    members: list[str] = [*filterfalse(replica.coterie.repositories.is_poller, list_causers(run, replica))]
+    pruned = _find_pruned_attempt(run, replica)
+    return members or ([pruned] if pruned else [])
+
+
 def has_foreign_files(run: Run, replica: Replica) -> bool:
     """Return whether another member may have chosen a run's files. This machine's own secrets are not for those."""
     for attempt in _iter_unfetched(run, replica):
         previous = _find_previous(attempt, replica)
-        if previous is None and attempt.origin is not None and attempt.origin.rerun is not None:
-            return True  # the run that it repeats has been pruned
         if not (previous and has_same_files(attempt, previous)) and replica.runs.get_owners(attempt) != (replica.me,):
             return True
-    return False
+    return _find_pruned_attempt(run, replica) is not None
 
 
 def confirm_metadata(git: RunMetadata, run: Run | None, replica: Replica) -> RunMetadata:
@@ -49,9 +57,7 @@ def confirm_metadata(git: RunMetadata, run: Run | None, replica: Replica) -> Run
     if run is not None and replica.coterie.repositories.is_fetched(run):
         return git.with_repeated_fetch(False).with_cache_submitters(())
     repeats_fetch = run is not None and _repeats_fetch(run, replica)
-    causers = () if run is None or run.submission is None or repeats_fetch else list_causers(run, replica)
-    # Only these members cannot read the secrets of other members' runs anyway.
-    submitters = [member for member in causers if not replica.coterie.repositories.is_poller(member)]
+    submitters = [] if run is None or run.submission is None or repeats_fetch else list_non_pollers(run, replica)
     return git.without_fetch().with_repeated_fetch(repeats_fetch).with_cache_submitters(submitters)
 
 
@@ -67,6 +73,14 @@ def _iter_unfetched(run: Run, replica: Replica) -> Iterator[Run]:
     """Yield the attempts since the last fetched one. A rerun has the files of its predecessor, unless it is forged."""
     is_fetched = replica.coterie.repositories.is_fetched
     return takewhile(lambda item: item.submission is not None and not is_fetched(item), iter_attempts(run, replica))
+
+
+def _find_pruned_attempt(run: Run, replica: Replica) -> str | None:
+    """Return the ID of the missing run, if the attempts since the last fetched one lead to one."""
+    for attempt in _iter_unfetched(run, replica):
+        if attempt.origin is not None and attempt.origin.rerun is not None and _find_previous(attempt, replica) is None:
+            return attempt.origin.rerun.run
+    return None
 
 
 def _find_previous(run: Run, replica: Replica) -> Run | None:

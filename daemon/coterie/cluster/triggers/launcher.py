@@ -8,7 +8,7 @@ import structlog
 
 from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.runs.lineage import list_causers
+from coterie.cluster.runs.lineage import list_causers, list_non_pollers
 from coterie.cluster.runs.submission import apply_event_context, plan_submission
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -107,7 +107,7 @@ class WorkflowLauncher:
             raise NotFound(f"run {start.subject} not found")
         submission, repositories = self._read_plan(start.plan), replica.coterie.repositories
         is_fetched = repositories.is_fetched(run)
-        is_by_pollers = all(map(repositories.is_poller, list_causers(run, replica)))
+        is_by_pollers = not list_non_pollers(run, replica)
         if not may_follow(listener.git, submission.git, is_upstream_fetched=is_fetched, is_by_pollers=is_by_pollers):
             return None
         if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
