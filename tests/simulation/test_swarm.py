@@ -50,6 +50,11 @@ def test_seeds_with_deadlocks_and_late_changes_pass(seed: int, peers: int) -> No
     assert isinstance(outcome, Outcome), outcome
 
 
+def test_a_restored_member_does_not_start_the_claim_that_it_had_lost() -> None:
+    outcome = try_seed(911753, 2, simulate_seed)
+    assert isinstance(outcome, Outcome), outcome
+
+
 @pytest.mark.parametrize("seed", select_seeds())
 def test_rotating_seeds_pass(seed: int) -> None:
     outcome = try_seed(seed, simulate=simulate_seed)

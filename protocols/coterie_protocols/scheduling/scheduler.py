@@ -229,10 +229,19 @@ class Scheduler:
         self._close(key)
         if claim.cid in self.held:
             return
-        if claim.op.attempt in self.claimer.local_attempts.get(key, ()):
+        if self._was_claimed_since_start(key, run, claim):
             self.held.hold(key, run, claim, now, self.claimer.workers.chosen.get((*key, claim.op.attempt)))
         elif self.me in self.state.members:
             ops += abandon_claim(run, claim, "the peer was restarted", self.state.authority)
+
+    def _was_claimed_since_start(self, key: TaskKey, run: Run, claim: ClaimRecord) -> bool:
+        """Return whether this daemon has certainly written a claim, and so has reserved a slot for it.
+
+        A restored peer can claim an attempt again, and then receive its earlier claim from another member.
+        """
+        own = (item for item in run.get_claims(key[1]) if item.author == self.me and item.cid != claim.cid)
+        is_ambiguous = any(item.op.attempt == claim.op.attempt for item in own)
+        return claim.op.attempt in self.claimer.local_attempts.get(key, ()) and not is_ambiguous
 
     def _is_held_by_duplicate(self, claim: ClaimRecord) -> bool:
         """Return whether another daemon with our key holds the claim."""
