@@ -98,8 +98,9 @@ class Internet:
 
 
 def _add_ipv6(machine: Machine, prefix: str) -> None:
-    machine.run("ip", "address", "add", f"{prefix}{machine.address.packed[-1]}/64", "dev", "eth0", "nodad")
-    machine.run("ip", "-6", "route", "add", "default", "via", f"{prefix}1")
+    """Give a machine an address without a shared subnet, so that other members are on another network."""
+    machine.run("ip", "address", "add", f"{prefix}{machine.address.packed[-1]}/128", "dev", "eth0", "nodad")
+    machine.run("ip", "-6", "route", "add", "default", "via", f"{prefix}1", "dev", "eth0", "onlink")
 
 
 def _filter(machine: Machine, hook: str, rule: str) -> None:
