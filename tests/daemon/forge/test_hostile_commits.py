@@ -140,8 +140,9 @@ async def test_an_error_in_the_parser_fails_only_its_workflow(
     assert "internal error" in error
 
 
+@pytest.mark.parametrize(("padding", "reads"), [(0, 1), (200_000, 0)])
 async def test_a_fork_whose_workflows_are_slow_to_read_blocks_nothing_and_is_read_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, padding: int, reads: int
 ) -> None:
     forge, release, threads = FakeForge(), threading.Event(), list[threading.Thread]()
     forge.state.git_root = tmp_path / "git"
@@ -149,7 +150,7 @@ async def test_a_fork_whose_workflows_are_slow_to_read_blocks_nothing_and_is_rea
     forge.state.push("bob/app", {"a": "1"})
     WorkTree(forge.state.git_root).git("clone", "--quiet", "acme/app.git", "work")
     fork = WorkTree(forge.state.git_root / "work")
-    head = {"ref": "fix", "sha": fork.commit({CI: f"name: slow\non: push\n{JOBS}"}), "repo": "bob/app"}
+    head = {"ref": "fix", "sha": fork.commit({CI: f"name: slow\non: push\n{JOBS}{' ' * padding}"}), "repo": "bob/app"}
     fork.git("push", "--quiet", "origin", "HEAD:refs/pull/1/head")
     scopes, move_on_after, limit_s = list[trio.CancelScope](), trio.move_on_after, 12345.0
 
@@ -179,4 +180,4 @@ async def test_a_fork_whose_workflows_are_slow_to_read_blocks_nothing_and_is_rea
             finally:
                 release.set()
             assert [plan.plan.file for plan in harness.list_plans()] == ["fork-approval"]
-    assert len(threads) == 1
+    assert len(threads) == reads

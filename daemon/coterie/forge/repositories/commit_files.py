@@ -49,14 +49,10 @@ async def pack_commit(
         await trio.to_thread.run_sync(partial(pack_directory, tree, out, mode="a"))
 
 
-async def read_workflow_files(
-    repository: GitRepository, commit: str, workflow_dirs: Sequence[str] = (WORKFLOWS_DIR,)
-) -> dict[str, str]:
-    """Return the text of each workflow file in a commit, by path. A symlink yields its target and is not followed.
-
-    Only the first existing directory of `workflow_dirs` is read. Files that are too long are logged and skipped. Raise
-    GitReadError on failure.
-    """
+async def list_workflow_files(
+    repository: GitRepository, commit: str, workflow_dirs: Sequence[str]
+) -> list[tuple[str, str, int]]:
+    """Return the path, blob and size in bytes of each workflow file in a commit. Raise UserError on failure."""
     listing = await repository.run_git("ls-tree", "-z", "-l", commit, *(f"{directory}/" for directory in workflow_dirs))
     entries = [_parse_tree_entry(line) for line in listing.split("\0") if line]
     workflow_dir = next(
@@ -72,8 +68,19 @@ async def read_workflow_files(
         raise UserError(
             f"{commit} has {len(workflows)} workflows; the limit is {WORKFLOWS_MAX}", "remove unused workflows"
         )
+    return workflows
+
+
+async def read_workflow_files(
+    repository: GitRepository, commit: str, workflow_dirs: Sequence[str] = (WORKFLOWS_DIR,)
+) -> dict[str, str]:
+    """Return the text of each workflow file in a commit, by path. A symlink yields its target and is not followed.
+
+    Only the first existing directory of `workflow_dirs` is read. Files that are too long are logged and skipped. Raise
+    GitReadError on failure.
+    """
     text_by_path: dict[str, str] = {}
-    for path, blob, size_bytes in workflows:
+    for path, blob, size_bytes in await list_workflow_files(repository, commit, workflow_dirs):
         is_short = size_bytes <= TEXT_CHARS_MAX * UTF8_BYTES_MAX
         text = await _read_blob(repository, blob) if is_short else None
         if text is None or len(text) > TEXT_CHARS_MAX:

@@ -19,7 +19,7 @@ from coterie.cluster.runs.submission import get_next_run_number
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.check_names import read_workflow_name
-from coterie.forge.repositories.commit_files import pack_commit, read_workflow_files
+from coterie.forge.repositories.commit_files import list_workflow_files, pack_commit, read_workflow_files
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
@@ -61,6 +61,8 @@ VERSIONS_MAX: Final = 50
 PARSED_MAX: Final = 128
 UNAPPROVED_S_MAX: Final = 20.0
 """How long the workflows of a fork are examined for one event before anyone has approved them."""
+UNAPPROVED_BYTES_MAX: Final = 128 * 1024
+"""The total size up to which the workflows that a fork has changed are read at all before that."""
 
 log = structlog.get_logger(__name__)
 
@@ -125,7 +127,12 @@ class CommitWorkflows:
         return paths
 
     async def may_start(self, event: RepositoryEvent) -> bool:
-        """Return whether a fork's event starts a workflow, or finding out takes too long. May raise UserError."""
+        """Return whether a fork's event starts a workflow, or finding out costs too much. May raise UserError."""
+        if event.is_fork:
+            changed = None if event.changed is None else set(event.changed)
+            files = await list_workflow_files(self.git, event.commit, self.subscription.workflow_dirs)
+            if sum(size for path, _, size in files if changed is None or path in changed) > UNAPPROVED_BYTES_MAX:
+                return True
         with trio.move_on_after(UNAPPROVED_S_MAX):
             return bool(await self.select(event))
         return True
