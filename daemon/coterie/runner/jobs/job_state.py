@@ -23,6 +23,7 @@ from coterie.runner.jobs.contexts import (
     build_fixed_variables,
 )
 from coterie.runner.jobs.job_trace import JobTrace
+from coterie.runner.jobs.value_budget import ValueBudget
 from coterie.runner.output.masks import MaskedLog, Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_lines import StepLines
@@ -86,6 +87,7 @@ class JobRuntimeState:
         self.exchange = resources.exchange
         self.masker = config.masker
         self.matchers = ProblemMatchers()
+        self.budget = ValueBudget()
         self.hashes = FileHashes(resources.processes, config.workspace)
         self.readable_root = config.workspace.root.resolve() if resources.is_strict else FILE_SYSTEM_ROOT
         """The directory in which the runner may look at the files that steps name."""
@@ -145,7 +147,7 @@ class JobRuntimeState:
         if status is None or self.progress == "cancelled":
             status = self.progress
         functions, trace = {**build_status_functions(status), "hashFiles": self.hashes.get_hash}, self.config.trace
-        return ObservedFunctions(functions, trace.record_expression) if trace.is_enabled else functions
+        return ObservedFunctions(functions, trace.record_expression if trace.is_enabled else None, self.budget.charge)
 
     async def connect_container(self) -> None:
         """Make the job's token work in the job container, if the job has both."""

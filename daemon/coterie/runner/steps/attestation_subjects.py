@@ -16,6 +16,7 @@ from coterie.sandbox.untrusted_files import open_guarded
 from coterie.sandbox.workspace import Workspace
 
 SUBJECTS_MAX: Final = 500
+LINE_CHARS_MAX: Final = 4096
 HASHED_BYTES_MAX: Final = 8 * 1024**3
 """The total size of one job's files. Hashing cannot be cancelled."""
 CHUNK_BYTES: Final = 1024 * 1024
@@ -41,6 +42,8 @@ class AttestationSubjects:
                 continue
             if len(self._subjects) >= SUBJECTS_MAX:
                 raise BadFileCommand(f"a job can declare at most {SUBJECTS_MAX} artifacts")
+            if len(line) > LINE_CHARS_MAX:
+                raise BadFileCommand(f"the name of an artifact is longer than {LINE_CHARS_MAX} characters")
             if image := _IMAGE.fullmatch(line):
                 subject = {"name": image[1], "digest": image[2], "kind": "oci"}
             else:

@@ -99,6 +99,22 @@ async def _run_attempt(step: StepContext, state: _StageState) -> None:
         _suggest_skipping(step)
     finally:
         state.seconds = trio.current_time() - started_at
+        _charge_effects(step, state)
+
+
+def _charge_effects(step: StepContext, state: _StageState) -> None:
+    """Count what the step has stored. If the job has no room for it, discard it and fail the step."""
+    effects = step.effects
+    values = (effects.outputs, effects.env, effects.path, effects.state, step.use.state)
+    try:
+        for value in filter(None, values):
+            step.job.budget.charge(value)
+    except ExpressionError as error:
+        for value in values:
+            value.clear()
+        step.output.error(str(error))
+        if state.outcome == "success":
+            state.outcome, state.reason = "failure", str(error)
 
 
 def _report_start(step: StepContext) -> None:

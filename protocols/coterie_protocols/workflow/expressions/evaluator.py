@@ -24,6 +24,7 @@ from coterie_protocols.workflow.expressions.values import (
     CaseSensitive,
     ExpressionError,
     FilteredArray,
+    check_result_length,
     equals,
     find_member,
     is_less,
@@ -38,11 +39,17 @@ NO_FUNCTIONS: Final[Mapping[str, Function]] = {}
 
 
 class ObservedFunctions(dict[str, Function]):
-    """Functions with an observer, which is given each expression that is evaluated with them."""
+    """Functions with observers: of each expression that is evaluated with them, and of its result."""
 
-    def __init__(self, functions: Mapping[str, Function], observe: Callable[[Expression], None]) -> None:
+    def __init__(
+        self,
+        functions: Mapping[str, Function],
+        observe: Callable[[Expression], None] | None,
+        observe_result: Callable[[Json], None],
+    ) -> None:
         super().__init__(functions)
         self.observe = observe
+        self.observe_result = observe_result
 
 
 def evaluate(
@@ -59,9 +66,12 @@ def evaluate(
         expression = parse_expression(expression, CONTEXTS.union(name.lower() for name in contexts))
     if expression.tree is None:
         return None
-    if isinstance(functions, ObservedFunctions):
+    if isinstance(functions, ObservedFunctions) and functions.observe:
         functions.observe(expression)
-    return _Evaluator(contexts, functions).evaluate_node(expression.tree)
+    result = _Evaluator(contexts, functions).evaluate_node(expression.tree)
+    if isinstance(functions, ObservedFunctions):
+        functions.observe_result(result)
+    return result
 
 
 def evaluate_condition(
@@ -82,11 +92,19 @@ def evaluate_condition(
 
 
 class _Evaluator:
-    __slots__ = ("_contexts", "_functions")
+    __slots__ = ("_built", "_contexts", "_functions")
 
     def __init__(self, contexts: Mapping[str, Json], functions: Mapping[str, Function]) -> None:
         self._contexts = {name.lower(): value for name, value in contexts.items()}
         self._functions = {name.lower(): function for name, function in functions.items()}
+        self._built = 0
+
+    def _count(self, value: Json) -> Json:
+        """Limit the total size of the intermediate results, since a call holds all its arguments at once."""
+        if isinstance(value, str | FilteredArray):
+            self._built += len(value)
+            check_result_length(self._built)
+        return value
 
     def evaluate_node(self, node: Node) -> Json:
         match node:
@@ -96,9 +114,10 @@ class _Evaluator:
                 return self._get_context(node.name.lower())
             case Index():
                 index = self.evaluate_node(node.index)
-                return _apply_index(self.evaluate_node(node.target), index)
+                value = _apply_index(self.evaluate_node(node.target), index)
+                return self._count(value) if isinstance(value, FilteredArray) else value
             case Filter():
-                return _apply_filter(self.evaluate_node(node.target))
+                return self._count(_apply_filter(self.evaluate_node(node.target)))
             case Not():
                 return not to_boolean(self.evaluate_node(node.operand))
             case Compare():
@@ -143,7 +162,10 @@ class _Evaluator:
             raise ExpressionError(
                 "evaluation", f"the function '{node.name}' is not available in this context", node.offset
             )
-        return function(*(self.evaluate_node(argument) for argument in node.arguments))
+        arguments = [self.evaluate_node(argument) for argument in node.arguments]
+        if node.name == "fromjson":  # its result is as large as its argument
+            self._count(arguments[0])
+        return self._count(function(*arguments))
 
     def _evaluate_case(self, node: ExpressionCall) -> Json:
         *pairs, default = node.arguments

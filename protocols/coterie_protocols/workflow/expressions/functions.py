@@ -96,12 +96,15 @@ def join(items: Json, separator: Json = ",") -> str:
 
 def to_json(value: Json) -> str:
     """Format a value as JSON, indented by two spaces. Numbers have 15 significant digits, as in all expressions."""
+    chunks: list[str] = []
+    total = 0
     try:
-        text = "".join(_iter_json_chunks(value, "\n"))
+        for chunk in _iter_json_chunks(value, "\n"):
+            check_result_length(total := total + len(chunk))
+            chunks.append(chunk)
     except RecursionError:
         raise ExpressionError("evaluation", "the value is nested too deeply for toJSON") from None
-    check_result_length(len(text))
-    return text
+    return "".join(chunks)
 
 
 def _iter_json_chunks(value: Json, newline: str) -> Iterator[str]:
