@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 
 from coterie.sandbox.processes.system_calls import detach_mount
 from coterie.sandbox.processes.users import read_subordinate_ids
+from coterie.system.symlinks import locate, resolve_links
 
 SMALL_TREE_ENTRIES: Final = 1000
 """Trees with fewer entries than this are faster to remove in this process than with a subprocess."""
@@ -141,8 +142,8 @@ def open_directory(top: Path, names: Sequence[str], *, creates: bool = False) ->
 
 
 def is_free_of_symlinks(path: Path) -> bool:
-    """Return whether no part of an absolute path is a symlink. `Path.resolve` would raise an error for a loop."""
-    return not any(map(os.path.islink, (path, *path.parents)))
+    """Return whether no part of an absolute path is a symlink."""
+    return resolve_links(path) == path
 
 
 FILE_SYSTEM_ROOT = Path("/")
@@ -153,20 +154,14 @@ def open_guarded(path: Path, inside: Path) -> BinaryIO | None:
 
     `inside` must be free of symlinks. The daemon can see more than a sandboxed step, so the path is resolved with
     O_PATH and the resulting file is checked. Only then is it opened, because opening a FIFO blocks and opening a device
-    can have side effects.
+    can have side effects. Without O_NONBLOCK, a lease on a regular file would block too.
     """
-    try:
-        path_fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
-    except (OSError, ValueError):  # ValueError: a NUL in the path
-        return None
-    try:
-        proc_path = f"/proc/self/fd/{path_fd}"
-        is_regular = stat.S_ISREG(os.fstat(path_fd).st_mode)
-        return open(proc_path, "rb") if is_regular and Path(os.readlink(proc_path)).is_relative_to(inside) else None
-    except OSError:
-        return None
-    finally:
-        os.close(path_fd)
+    with locate(path) as (_, path_fd), suppress(OSError):
+        if path_fd is not None and stat.S_ISREG(os.fstat(path_fd).st_mode):
+            proc_path = f"/proc/self/fd/{path_fd}"
+            if Path(os.readlink(proc_path)).is_relative_to(inside):
+                return open(os.open(proc_path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb")
+    return None
 
 
 def read_guarded(path: Path, inside: Path, bytes_max: int) -> bytes | None:

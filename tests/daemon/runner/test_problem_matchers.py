@@ -188,13 +188,24 @@ def test_unreadable_matcher_file_fails_the_step(step: StepHarness) -> None:
 
 @pytest.mark.parametrize(
     ("expression", "chars"),
-    [("abc", 3), ("a{3}", 3), ("(ab){3}", 12), ("((a){9}){9}", 261), (r"[a{9}]{2}", 12), (r"\({2}", 4), ("a{0,5}b", 2)],
+    [("abc", 3), ("a{3}", 7), ("(ab){3}", 28), ("((a){9}){9}", 1100), ("(a)+(b)*", 16), ("a{0,5}b", 7)],
 )
 def test_size_estimate_expands_repetitions(expression: str, chars: int) -> None:
     assert estimate_expanded_chars(expression) == chars
 
 
-@pytest.mark.parametrize("expression", ["(a|b){1000000}", "(?:(?:a{99}){99}){99}", "|".join(map(str, range(10_000)))])
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "(a|b){1000000}",
+        "(?:(?:a{99}){99}){99}",
+        "(?:" * 12 + "a" + ")+" * 12,
+        "a{0000000030000}",
+        "(a{200})(?#){200}",
+        "(?x)(a{200}) {200}",
+        pytest.param("|".join(map(str, range(10_000))), id="long"),
+    ],
+)
 def test_rejects_a_pattern_that_is_expensive_to_compile(tmp_path: Path, expression: str) -> None:
     path = tmp_path / "matcher.json"
     path.write_text(json.dumps({"problemMatcher": [{"owner": "x", "pattern": [{"regexp": expression, "message": 0}]}]}))

@@ -32,6 +32,7 @@ from coterie.sandbox.untrusted_files import is_free_of_symlinks, move_directory_
 from coterie.source.git.anonymous import build_anonymous_environment, build_authorization_environment
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
+from coterie.system.symlinks import path_exists
 from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.workflow.action_reference import RepositoryAction
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -175,7 +176,7 @@ class ActionSources:
         """
         _check_name(action)
         dest = directory / _get_owner_dir(action) / action.name / quote(action.ref, safe="")
-        if is_free_of_symlinks(dest) and dest.exists():
+        if is_free_of_symlinks(dest) and path_exists(dest):
             return dest
         if staging_dir is None:
             os.makedirs(directory, exist_ok=True)

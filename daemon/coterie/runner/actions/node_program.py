@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from glob import glob
 
 from coterie.runner.actions.built_in_call import build_call
-from coterie.runner.built_in.action import ActionFailed
+from coterie.runner.built_in.action import ActionFailed, search_job_path
 from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed
@@ -25,7 +25,9 @@ async def find_node(step: StepContext, major: int, env: Mapping[str, str]) -> st
     selected = step.job.nodes
     if major not in selected:
         versions: dict[str, str] = {}
-        for node in _iter_node_candidates(step.job.config.base_env.get("PATH", ""), env["PATH"]):
+        candidates = [*_iter_node_candidates(step.job.config.base_env.get("PATH", ""))]
+        # A `node` that the job added to its PATH may be old, so it is used only if the host's PATH has none.
+        for node in candidates or filter(None, [await search_job_path("node", env)]):
             versions[node] = await _query_version(step, node, env)
             if _parse_major(versions[node]) >= major:
                 selected[major] = node
@@ -49,14 +51,10 @@ async def _download_node(step: StepContext, major: int, older: Mapping[str, str]
     return node
 
 
-def _iter_node_candidates(host_path: str, job_path: str) -> Iterator[str]:
-    """Yield the `node` on the host's PATH, then those of version managers, newest first.
-
-    A `node` that the job added to its PATH may be old, so it is used only if the host's PATH has none.
-    """
+def _iter_node_candidates(host_path: str) -> Iterator[str]:
+    """Yield the `node` on the host's PATH, then those of version managers, newest first."""
     first = shutil.which("node", path=host_path)
     if first is None:
-        yield from filter(None, (shutil.which("node", path=job_path),))
         return
     yield first
     for pattern in Node.dir_globs:
@@ -75,5 +73,5 @@ async def _query_version(step: StepContext, node: str, env: Mapping[str, str]) -
     """Run `node --version` as a job process and return the first line of its output."""
     output: list[str] = []
     command = JobCommand((node, "--version"), env, step.job.config.workspace.job_source)
-    await step.job.resources.processes.run(command, output.append)
+    await step.job.resources.processes.run(command, lambda line: None if output else output.append(line))
     return output[0] if output else ""

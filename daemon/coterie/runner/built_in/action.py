@@ -4,16 +4,20 @@ Inputs are parsed as in GitHub's toolkit: actions/toolkit, packages/core/src/cor
 """
 
 import re
+import shutil
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Literal, Protocol
+
+import trio
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.output.masks import Masker
 from coterie.runner.spares import JobSpares
+from coterie.runner.steps.environment_files import PATH_BYTES_MAX
 from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json, Submission
@@ -128,6 +132,12 @@ class BuiltInAction:
 
 
 _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")
+
+
+async def search_job_path(name: str, variables: Mapping[str, str]) -> str | None:
+    """Find a program on a step's PATH, which may have millions of entries or an unresponsive file system."""
+    search_path = variables.get("PATH", "")[:PATH_BYTES_MAX]
+    return await trio.to_thread.run_sync(lambda: shutil.which(name, path=search_path), abandon_on_cancel=True)
 
 
 def get_input(call: ActionCall, name: str, default: str = "") -> str:

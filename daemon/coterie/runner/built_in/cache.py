@@ -3,7 +3,6 @@
 Source: actions/cache, action.yml, {restore,save}/action.yml and src; actions/setup-node, src/cache-{restore,utils}.ts.
 """
 
-import shutil
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
@@ -18,6 +17,7 @@ from coterie.runner.built_in.action import (
     get_lenient_boolean_input,
     get_multiline_input,
     get_required_input,
+    search_job_path,
 )
 from coterie.runner.built_in.container_runtime import find_archiver
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, get_response_int, run_helper
@@ -58,7 +58,7 @@ async def _restore_and_report(call: ActionCall) -> str | None:
     call.state[_KEY_STATE] = key
     keys = (key, *get_multiline_input(call, "restore-keys"))
     check_keys(keys)
-    compression = _choose_compression(call)
+    compression = await _choose_compression(call)
     version = compute_cache_version(paths, compression)
     cache = await _restore_best_match(call, keys, version, compression)
     call.trace.record_lookup(keys, version, cache)
@@ -141,7 +141,7 @@ async def _save(call: ActionCall, key: str) -> bool:
 
 
 async def _pack(call: ActionCall, key: str) -> bool:
-    compression, paths = _choose_compression(call), get_multiline_input(call, "path")
+    compression, paths = await _choose_compression(call), get_multiline_input(call, "path")
     version, scope = compute_cache_version(paths, compression), get_cache_scopes(call.submission)[0]
     if await is_cache_available(call.store, Cache(key, version, scope, Cid(""), 0)):
         call.write(f"Failed to save: Unable to reserve cache with key {key}, another job may be creating this cache.")
@@ -162,8 +162,8 @@ async def _pack(call: ActionCall, key: str) -> bool:
     return True
 
 
-def _choose_compression(call: ActionCall) -> str:
-    zstd = find_archiver("zstd") if call.container else shutil.which("zstd", path=call.variables.get("PATH", ""))
+async def _choose_compression(call: ActionCall) -> str:
+    zstd = find_archiver("zstd") if call.container else await search_job_path("zstd", call.variables)
     return "zstd" if zstd else "gzip"
 
 

@@ -5,7 +5,6 @@ Source: actions/checkout, action.yml and src/input-helper.ts.
 
 import math
 import os
-import shutil
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -20,6 +19,7 @@ from coterie.runner.built_in.action import (
     get_input,
     get_lenient_boolean_input,
     get_multiline_input,
+    search_job_path,
 )
 from coterie.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
@@ -79,7 +79,7 @@ async def _check_out(call: ActionCall) -> None:
 
 async def _copy_source(call: ActionCall, source: Path) -> str:
     """Copy the source tree to the job. Its plain files are needed only for Git LFS, or on a machine without git."""
-    has_git = shutil.which("git", path=call.host_variables.get("PATH", ""))
+    has_git = await search_job_path("git", call.host_variables)
     uses_pack = has_git and not get_lenient_boolean_input(call, "lfs")
     bytes_max = await trio.to_thread.run_sync(measure_history, source) if uses_pack else None
     return await copy_to_job(call, source, "source", bytes_max)

@@ -16,6 +16,7 @@ from coterie.formats.artifact_file import check_artifact_name, compute_artifact_
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_boolean_input, get_input
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
 from coterie.runner.built_in.upload_artifact import RETENTION_INPUT, upload_files
+from coterie.runner.output.matcher_file import estimate_expanded_chars
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 from coterie_protocols.results import ARTIFACT_UNAVAILABLE
@@ -228,7 +229,9 @@ def select_names(names: Iterable[str], pattern: str) -> list[str]:
     until_s = time.thread_time() + MATCH_S_MAX
 
     def matches(expression: str, name: str) -> bool:
-        if (remaining_s := until_s - time.thread_time()) <= 0 or len(expression) > EXPANDED_CHARS_MAX:
+        if (remaining_s := until_s - time.thread_time()) <= 0 or estimate_expanded_chars(
+            expression
+        ) > EXPANDED_CHARS_MAX:
             raise TimeoutError
         return regex.fullmatch(expression, name, timeout=remaining_s) is not None
 
@@ -237,5 +240,5 @@ def select_names(names: Iterable[str], pattern: str) -> list[str]:
             positive_pattern, flags=_FLAGS, limit=EXPANDED_CHARS_MAX // max(len(pattern), 64)
         )
         return [name for name in names if any(matches(expression, name) for expression in expressions) != negated]
-    except TimeoutError:
+    except (TimeoutError, RecursionError):
         raise ActionFailed(f"matching the pattern '{pattern}' timed out") from None

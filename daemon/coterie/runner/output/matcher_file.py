@@ -6,6 +6,7 @@ Source: actions/runner, src/Runner.Worker/IssueMatcher.cs.
 """
 
 import json
+import math
 import re
 from collections import Counter
 from collections.abc import Mapping
@@ -29,7 +30,9 @@ EXPRESSIONS_CHARS_MAX: Final = 20_000
 GROUPS: Final = ("file", "line", "column", "severity", "code", "message", "fromPath")
 
 
-_REGEX_TOKEN: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]?|\{(?P<count>\d{1,9})(?:,\d*)?\}|.", re.DOTALL)
+_REPETITION: Final = re.compile(r"(?P<group>(?<=[)}]))?(?:\+|\{(?P<count>\d+))")
+_VERBOSE_FLAG: Final = re.compile(r"\(\?[^\Wx]*x")
+"""With this flag, spaces and comments can hide a repetition from _REPETITION."""
 
 
 class BadMatcher(Exception):
@@ -81,7 +84,9 @@ def _check_length(matchers: list[object]) -> None:
     patterns = [pattern for matcher in matchers if isinstance(matcher, dict) for pattern in _get_patterns(matcher)]
     sources = [pattern.get("regexp") for pattern in patterns if isinstance(pattern, dict)]
     if sum(estimate_expanded_chars(source) for source in sources if isinstance(source, str)) > EXPRESSIONS_CHARS_MAX:
-        raise BadMatcher(f"The patterns exceed {EXPRESSIONS_CHARS_MAX} characters when repetitions are expanded")
+        raise BadMatcher(
+            f"The patterns exceed {EXPRESSIONS_CHARS_MAX} characters when repetitions are expanded, or use the flag x"
+        )
 
 
 def _get_patterns(matcher: dict[str, object]) -> list[object]:
@@ -89,23 +94,19 @@ def _get_patterns(matcher: dict[str, object]) -> list[object]:
     return cast(list[object], patterns) if isinstance(patterns, list) else []
 
 
-def estimate_expanded_chars(expression: str) -> int:
-    """Estimate the length of a regular expression with repetitions expanded, such as `(ab){3}` to `(ab)(ab)(ab)`."""
-    groups, last = [0], 0
-    for part in _REGEX_TOKEN.finditer(expression):
-        if part["count"] is not None:
-            added = last * (max(int(part["count"]), 1) - 1)
-            groups[-1] += added
-            last += added
-        elif part[0] == "(":
-            groups.append(1)
-        elif part[0] == ")" and len(groups) > 1:
-            last = groups.pop() + 1
-            groups[-1] += last
+def estimate_expanded_chars(expression: str) -> float:
+    """Return an upper bound on the size of a compiled expression, which has a copy for each required repetition.
+
+    Each repeated group counts as if it held the whole expression, so the bound holds however it is parsed.
+    """
+    chars, factor = float(len(expression)), 1.0
+    for repetition in _REPETITION.finditer(expression):
+        count = float(repetition["count"] or 1)
+        if repetition["group"] is None:
+            chars += count
         else:
-            last = len(part[0])
-            groups[-1] += last
-    return sum(groups)
+            factor *= count + 1
+    return math.inf if _VERBOSE_FLAG.search(expression) else chars * factor
 
 
 def _require_object(value: object, description: str) -> dict[str, object]:
@@ -151,7 +152,7 @@ def _parse_pattern(value: object) -> Pattern:
 
     try:
         expression = regex.compile(source, regex.ASCII)  # ECMAScript's \d and \w match only ASCII
-    except regex.error as error:
+    except (regex.error, RecursionError) as error:
         raise BadMatcher(f"The pattern '{source}' is not a valid regular expression: {error}") from None
     groups: dict[str, int] = {}
     for name in GROUPS:

@@ -3,7 +3,6 @@
 Source: actions/runner, src/Runner.Worker/IssueMatcher.cs and Handlers/OutputManager.cs; docs/adrs/0276.
 """
 
-import os
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -13,6 +12,7 @@ from typing import Final
 
 from coterie.runner.output.matcher_file import BadMatcher, MatcherFile
 from coterie.runner.output.step_records import parse_position
+from coterie.system.symlinks import find_regular_file, path_exists
 from coterie_protocols.scheduling.step_records import LEVELS, Annotation
 
 MATCHERS_MAX: Final = 100
@@ -163,14 +163,11 @@ def _resolve_file(file: str, from_path: str, root: Path) -> str:
     """
     if not file.strip() or "\0" in file + from_path:
         return ""
-    path = Path(os.path.realpath(root / Path(from_path).parent / file))  # `resolve` raises an error for a loop
-    try:
-        if not path.is_relative_to(root) or not path.is_file():
-            return ""
-        # A repository that is checked out in a subdirectory of the workspace is its own root.
-        repository_root = next(
-            directory for directory in path.parents if directory == root or (directory / ".git" / "config").exists()
-        )
-        return path.relative_to(repository_root).as_posix()
-    except OSError:  # the name is too long
+    path = find_regular_file(root / Path(from_path).parent / file)
+    if path is None or root not in path.parents:
         return ""
+    # A repository that is checked out in a subdirectory of the workspace is its own root.
+    repository_root = next(
+        directory for directory in path.parents if directory == root or path_exists(directory / ".git" / "config")
+    )
+    return path.relative_to(repository_root).as_posix()

@@ -10,6 +10,10 @@ from coterie.runner.files.exchange import ExchangeDirectory
 
 FILE_BYTES_MAX = 8 * 1024 * 1024
 SUMMARY_BYTES_MAX = 1024 * 1024
+PATH_BYTES_MAX: Final = 32 * 4096 - len("PATH=") - 1
+"""The longest PATH that Linux can pass to a program."""
+PATH_ENTRIES_MAX: Final = 65_536
+"""This many entries cannot fit in PATH_BYTES_MAX, so there is no need to keep older ones."""
 KINDS: Final = ("output", "env", "path", "state", "step_summary", "artifacts")
 ARTIFACTS_LIST: Final = "artifacts_list"
 """The one file that a step reads instead of writing it."""
@@ -71,7 +75,7 @@ def parse_paths(text: str) -> list[str]:
 
 def prepend_paths(existing: Iterable[str], added: Sequence[str]) -> list[str]:
     """Return the PATH additions, newest first. An entry that is added again moves to the front."""
-    return list(dict.fromkeys((*reversed(added), *existing)))
+    return list(dict.fromkeys((*reversed(added), *existing)))[:PATH_ENTRIES_MAX]
 
 
 class EnvironmentFiles:

@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from coterie.runner.files.exchange import UnexpectedFile
+from coterie.runner.steps.environment_files import PATH_BYTES_MAX
 from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
@@ -40,10 +41,6 @@ class ShellCommand:
 
     argv: tuple[str, ...]
     display: str
-
-
-PATH_BYTES_MAX: Final = 32 * 4096 - len("PATH=") - 1
-"""The longest PATH that Linux can pass to a program."""
 
 
 async def run_script(step: StepContext) -> None:

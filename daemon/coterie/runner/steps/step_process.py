@@ -16,6 +16,7 @@ from coterie.runner.output.workflow_commands import CommandReader
 from coterie.runner.steps.attestation_subjects import AttestationSubjects
 from coterie.runner.steps.environment_files import (
     ENV_BLOCKED,
+    PATH_ENTRIES_MAX,
     SUMMARY_BYTES_MAX,
     BadFileCommand,
     EnvironmentFiles,
@@ -76,6 +77,7 @@ async def run_process(
         raise JobStepFailed(str(error)) from None
     finally:
         failure = await process_files(files, step.effects, step.output, job.subjects)
+        del step.effects.path[:-PATH_ENTRIES_MAX]
         files.remove()
     if not exit_.ok:
         is_on_host = run is None and job.resources.containers.job is None
