@@ -13,11 +13,12 @@ import trio.testing
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host, Owner, detect_forge, parse_host
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
+from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.repository_sync import SyncState
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.forge.sync.lister import RepositoryLister, RepositorySummary
-from coterie.forge.sync.mirrors import RemoteRepository
-from coterie.forge.sync.poller import DiscoveryRules
+from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
+from coterie.forge.sync.poller import FAILURES_PER_HANDOVER, DiscoveryRules
 from coterie.forge.tokens import Token
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import TryLater
@@ -203,6 +204,28 @@ async def test_a_member_with_a_rejected_token_steps_down(harness: PollingHarness
         await other.wait()
         nursery.cancel_scope.cancel()
     assert harness.requests == ["acme"] * 3
+
+
+@pytest.mark.parametrize("fault", ["listing fails", "fetch fails", "fetch hangs"])
+async def test_a_member_that_the_host_fails_hands_over(
+    harness: PollingHarness, autojump_clock: object, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    async def fetch(*_: object) -> None:
+        await trio.sleep(900 if fault == "fetch hangs" else 0)
+        raise GitReadError("timed out")
+
+    poller, error = harness.pollers["acme"], ApiError("Bad gateway", response=ApiResponse(502, ""))
+    harness.lists["acme"] = error if fault == "listing fails" else [harness.make_summary("app", "1")]
+    monkeypatch.setattr(Mirrors, "fetch_record", fetch)
+    monkeypatch.setattr(type(harness.replica.members), "online", [harness.replica.me, "other"])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(poller.run)
+        for polls, seconds in ((1, 200), (1 + FAILURES_PER_HANDOVER, 10_000)):
+            await trio.sleep(2 * poller.interval_s if polls > 1 else poller.interval_s / 2)
+            with trio.fail_after(seconds):
+                async with poller.singleton_tasks.hold(poller.singleton_name):
+                    assert len(harness.requests) == polls
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_non_leader_handles_webhook_deliveries(harness: PollingHarness) -> None:

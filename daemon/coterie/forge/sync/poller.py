@@ -22,7 +22,7 @@ from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.responses import ApiError, RateLimited, is_access_error
+from coterie.forge.responses import ApiError, RateLimited, is_access_error, is_temporary
 from coterie.forge.sync.lister import ListRepositories, RepositorySummary
 from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
 from coterie.peer.peer import Peer
@@ -34,6 +34,10 @@ from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository
 
 NEWEST_KEY: Final = "newest"
 """The key, in an owner's topic, of the highest repository ID so far. A higher ID means a new repository."""
+FAILURES_PER_HANDOVER: Final = 10
+"""How often a member whose polls keep failing offers the task to the others. Each handover repeats all syncs."""
+STALL_S: Final = 120.0
+"""How long a poll that may hand over waits for the next of its syncs to finish."""
 
 log = structlog.get_logger(__name__)
 
@@ -71,6 +75,8 @@ class OwnerPoller:
     problem: str = ""
     access_errors: int = 0
     repositories: int = 0
+    _failures: int = 0
+    """The number of consecutive polls in which the host failed in a way that another member may not share."""
     _absences: Absences = field(default_factory=Absences)
     _missing: Sequence[Repository] = ()
     """The recorded repositories that the last listing lacked, and that do not count as deleted yet."""
@@ -104,13 +110,11 @@ class OwnerPoller:
     async def run(self) -> None:
         """Poll whenever this member holds the singleton task, until cancelled."""
         while True:
+            resume_at = -inf
             async with self.singleton_tasks.hold(self.singleton_name):
                 self.is_leader = True
                 try:
-                    while self.access_errors < REJECTIONS_MAX:
-                        wait_s = await self.poll()
-                        self.next_at = trio.current_time() + max(wait_s, self.interval_s)
-                        await trio.sleep_until(self.next_at if self.access_errors < REJECTIONS_MAX else -inf)
+                    resume_at = await self._poll_until_failure()
                 finally:
                     self.is_leader, self.next_at, self.api = False, inf, None
                     self._drop_states(())  # another member may poll in the meantime
@@ -118,17 +122,28 @@ class OwnerPoller:
             if self.access_errors:
                 await trio.sleep(STEP_DOWN_S)
                 self.access_errors = 0
+            await trio.sleep_until(resume_at)
 
-    async def poll(self) -> float:
-        """List the repositories and sync those that changed.
+    async def _poll_until_failure(self) -> float:
+        """Poll until another member should try. Return when the next poll is due."""
+        while True:
+            may_hand_over = self._failures % FAILURES_PER_HANDOVER == 0 and len(self._peer.replica.members.online) > 1
+            wait_s = await self.poll(STALL_S if may_hand_over else inf)
+            self.next_at = trio.current_time() + max(wait_s, self.interval_s)
+            if self.access_errors >= REJECTIONS_MAX or (may_hand_over and self._failures):
+                return self.next_at
+            await trio.sleep_until(self.next_at)
+
+    async def poll(self, stall_s: float = inf) -> float:
+        """List the repositories and sync those that changed. Give up if no sync finishes for `stall_s`.
 
         Return the seconds to wait if the rate limit was exceeded, otherwise 0.
         """
         problem, wait_s, access_errors = "", 0.0, 0
         try:
-            await self._poll_repositories()
+            has_failed = not await self._poll_repositories(stall_s)
         except UserError as error:
-            problem = format_with_hint(error)
+            problem, has_failed = format_with_hint(error), is_temporary(error)
             if isinstance(error, RateLimited):
                 wait_s = error.wait_s
             elif is_access_error(error):
@@ -139,6 +154,7 @@ class OwnerPoller:
         if problem and problem != self.problem:
             log.warning("cannot list the owner's repositories", owner=str(self.owner), reason=problem)
         self.problem, self.access_errors, self.polled_at_ms = problem, access_errors, unix_ms()
+        self._failures = self._failures + 1 if has_failed else 0
         return wait_s
 
     async def subscribe(self, repository: Repository) -> Subscription | None:
@@ -203,7 +219,8 @@ class OwnerPoller:
         if subscription is not None:
             await self.sync.sync(subscription, is_leader=self.is_leader and is_known, pushers=pushers)
 
-    async def _poll_repositories(self) -> None:
+    async def _poll_repositories(self, stall_s: float) -> bool:
+        """Return whether the host has answered every sync."""
         self._absences.begin_poll()
         api = self.api = await self.clients.get(self.owner.host)
         summaries = await self.lister(api, self.owner, self._is_discoverable, bool(self._missing))
@@ -213,12 +230,20 @@ class OwnerPoller:
         await self._prepare_cursors(summaries, allowed)
         tagged = [summary for summary in allowed if summary.is_tagged]
         await self._release_others([*(item.repository.build_record("discovered") for item in tagged), *self._missing])
+        errors: list[UserError | None] = []
+
+        async def sync(subscription: Subscription, version: str) -> None:
+            errors.append((await self.sync.sync(subscription, version=version)).fetch_error)
+            nursery.cancel_scope.deadline = trio.current_time() + stall_s
+
         async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + stall_s
             for summary in tagged:
                 subscription = self._build_subscription(api, summary.repository, summary.has_tags)
                 version = "" if subscription.pull_requests and not summary.has_activity else summary.version
                 if not self.sync.is_current(subscription, version):
-                    nursery.start_soon(partial(self.sync.sync, subscription, version=version))
+                    nursery.start_soon(sync, subscription, version)
+        return not nursery.cancel_scope.cancel_called and not any(errors)
 
     def _find_missing(self, listed: Sequence[RepositorySummary]) -> list[Repository]:
         """Record which allowed repositories are unlisted or empty, and return those that may still exist."""
