@@ -20,7 +20,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from simulation.checkers import CheckFailed, require
 from simulation.delivery.daemon import POLL_INTERVAL_S
-from simulation.delivery.forge import URL
+from simulation.delivery.forge import URL, Outage
 from simulation.delivery.world import World
 from simulation.end import check_final_state
 from simulation.faults import Partition, Pause
@@ -156,6 +156,15 @@ SCENES: Final = (_poll_concurrently, _pause_before_acting, _return_with_old_stat
 @pytest.mark.parametrize("scene", SCENES)
 def test_a_comment_reruns_once(scene: Scene, seed: int) -> None:
     assert {"content": "+1"} in simulate(scene, seed).forge.responses
+
+
+def test_a_comment_survives_a_404_for_its_pull_request() -> None:
+    async def scene(world: CommentWorld, _: pytest.MonkeyPatch) -> None:
+        world.forge.outages = [Outage(404, 0, world.swarm.medium.now() + 20, path="/pulls/1")]
+        world.comment()
+        await trio.sleep(20)
+
+    assert simulate(scene, 0).forge.responses == [{"content": "+1"}]
 
 
 def test_without_the_voters_confirmation_a_comment_reruns_twice(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ that transition and await it, so the voters let only one poller's reruns count. 
 Repeating them is harmless, because they apply only to runs that are older than the comment, or to the commit it names.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -77,7 +77,7 @@ class CommentCommands:
         if memory.is_settled:
             return memory.problem
         try:
-            is_done, memory.problem = await self._execute_new(repository, api, memory), ""
+            is_done, memory.problem = await self._execute_new(repository, api, memory, activity), ""
         except ApiError as error:
             is_done, memory.problem = is_denied(error), f"cannot read comment commands: {format_with_hint(error)}"
         # Another comment in the same second changes nothing in the list, and a replica may not have shown it yet.
@@ -85,8 +85,10 @@ class CommentCommands:
         recorder.is_incomplete |= not is_done
         return memory.problem
 
-    async def _execute_new(self, repository: Repository, api: GitHubApi, memory: _Memory) -> bool:
-        """Return whether every command has been handled."""
+    async def _execute_new(
+        self, repository: Repository, api: GitHubApi, memory: _Memory, listed: Container[int]
+    ) -> bool:
+        """Return whether every command has been handled. `listed` are numbers that belong to pull requests."""
         comments = await list_commands(api, repository.full_name, self.people.peer, int(repository.comment_commands))
         executions = (_Execution(self.people, repository, api, comment) for comment in comments)
         new = [item for item in executions if item.comment.id not in memory.on_issues and not item.is_recorded()]
@@ -94,6 +96,8 @@ class CommentCommands:
         for execution in new[:COMMANDS_PER_POLL_MAX]:
             if pull := await fetch_pull_request(api, repository.full_name, execution.comment.number):
                 is_done &= await execution.run(pull)
+            elif execution.comment.number in listed:  # the 404 is a fault of the forge or of a proxy
+                is_done = False
             else:
                 memory.on_issues.add(execution.comment.id)
         return is_done
