@@ -5,18 +5,21 @@ from contextlib import suppress
 import pytest
 import trio
 
+from coterie.cluster.workflow_modes import write_modes
+from coterie.forge.migration.catch_up import CatchUp
 from coterie.forge.migration.handover import Handover
+from coterie.forge.migration.state import fetch_state
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.errors import TryLater, UserError
 from simulation.checkers import CheckFailed
 from simulation.delivery.forge import Outage
-from simulation.delivery.handover import apply_step, check_one_side, simulate_handover, switch_off
+from simulation.delivery.handover import apply_step, check_one_side, list_started, simulate_handover, switch_off
 from simulation.delivery.world import World
 from simulation.faults import Partition
 from simulation.launcher import do_nothing
 from simulation.swarm import Swarm, SwarmSettings
-from simulation.test_delivery import MEMBERS
+from simulation.test_delivery import MEMBERS, TOPIC
 from support.nightly import mark_nightly
 
 CUT_OFF = Partition(frozenset({"founder"}), frozenset({"a", "b"}), 50.0, 130.0)
@@ -102,3 +105,44 @@ def test_nothing_moves_while_the_forge_hides_its_workflows():
         world.forge.push()
 
     simulate(scene)
+
+
+@pytest.mark.parametrize(("after_s", "error"), [(30.0, "has not begun"), (0.1, "may skip")], ids=["offline", "online"])
+def test_a_move_does_not_succeed_while_a_poller_would_skip_its_pushes(after_s, error):
+    async def scene(world):
+        await world.swarm.until(70.0 + after_s)
+        with pytest.raises(TryLater, match=error):
+            await apply_step(world, Handover.move)
+        await world.swarm.until(150.0)
+        await apply_step(world, Handover.move)
+        world.forge.outages = [Outage(500, 0, 1000, "founder")]
+        pushed = world.forge.push()
+        await world.wait_until(lambda: pushed in list_started(world))
+
+    simulate(scene, Partition(frozenset({"a"}), frozenset({"founder", "b"}), 70.0, 130.0))
+
+
+def test_the_first_run_of_an_open_pull_request_does_not_deploy_after_its_next_push(monkeypatch):
+    world, start = World(Swarm(SwarmSettings(), MEMBERS), ("founder", "a"), ("staging",)), CatchUp._start
+
+    async def push_and_start(*arguments):
+        world.forge.push(TOPIC)
+        await world.wait_until(lambda: any(item.scope for item in world.checker.starts))
+        return await start(*arguments)
+
+    async def scene(world):
+        world.forge.push(TOPIC)
+        world.forge.set_pull_request(1, TOPIC)
+        await trio.sleep(15)
+        service, peer = world.daemons["founder"].service, world.swarm.machines["founder"].peer
+        [repository] = peer.replica.coterie.repositories
+        await write_modes(peer, repository.id, {"staging.yml": "moved"})
+        state = await fetch_state(service.sync.starter, await service.subscribe(repository.id))
+        notes = await CatchUp(state.workflows, state.actions, state.refs, ["staging.yml"]).start_moved_runs()
+        assert notes == ["started staging.yml for pull request #1"]
+        await world.swarm.wait_for_quiescence()
+
+    monkeypatch.setattr(CatchUp, "_start", push_and_start)
+    world.on_added = switch_off
+    world.run(scene)
+    assert [world.forge.names[item.trigger.commit] for item in world.checker.starts if item.scope] == ["v2"]

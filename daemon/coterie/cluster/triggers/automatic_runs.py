@@ -74,15 +74,15 @@ def find_cursor_topic(replica: Replica, op: Submit) -> str | None:
     return repository.cursor_topic if repository and repository.is_shared and is_poller else None
 
 
-def place_at_commit(replica: Replica, op: Submit, ref: str, commit: str) -> Submit:
-    """Give a scheduled or dispatched run the place of its commit in the history of its ref.
+def place_at_commit(replica: Replica, op: Submit, ref: str, commit: str, key: str = "") -> Submit:
+    """Give a run that no poll has started the place of its commit in the history of its ref or pull request.
 
     Raise OutdatedTransition if it has none, because the run could then not be ordered among the ref's deployments.
     """
     topic = find_cursor_topic(replica, op)
     if topic is None:
         return op
-    if (order := replica.transitions.locate_commit(topic, ref, commit)) is None:
+    if (order := replica.transitions.locate_commit(topic, ref, commit, key)) is None:
         raise OutdatedTransition(f"the push of {commit[:7]} to {ref} is not recorded", "see: coterie repository list")
     return replace(op, forge_order=order)
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.repositories.activities import Activity
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
@@ -67,7 +68,8 @@ class CatchUp:
             missing = set(self.files) - started - self._find_started_here(number, head)
             for event in await self._build_events(pull_request, "moved") if missing else ():
                 if not event.is_fork:
-                    notes += [f"started {file} for pull request {name}" for file in await self._start(event, missing)]
+                    files = await self._start(event, missing, head)
+                    notes += [f"started {file} for pull request {name}" for file in files]
                 elif missing.intersection(map(get_file_name, await self.workflows.select(event))):
                     notes.append(f"pull request {name} is from a fork; to request its approval, close and reopen it")
         return notes
@@ -96,9 +98,14 @@ class CatchUp:
         events, _ = await builder.build(pull_request, [Activity("opened", cause)])
         return [event for event in events if event.name == "pull_request"]
 
-    async def _start(self, event: RepositoryEvent, files: Collection[str]) -> list[str]:
+    async def _start(self, event: RepositoryEvent, files: Collection[str], head: str = "") -> list[str]:
+        """With the `head` of its pull request, a run cannot deploy after that of a push that happens meanwhile."""
+        starter, subject = self.workflows.starter, f"{PULL_PREFIX}{event.pull_request}"
         paths = [path for path in await self.workflows.select(event) if get_file_name(path) in files]
         event = await complete_event(self.workflows.subscription, self.workflows.git, event) if paths else event
         for path in paths:
-            await self.workflows.starter.automatic.submit(await self.workflows.build_reported_run(path, event))
+            op = await self.workflows.build_reported_run(path, event)
+            if head:
+                op = place_at_commit(starter.peer.replica, op, subject, head, f"{subject}/head")
+            await starter.automatic.submit(op)
         return list(map(get_file_name, paths))

@@ -85,6 +85,7 @@ class Handover:
                 "the forge did not show which workflows it runs, so they could run on both sides",
                 f"use Gitea 1.24 or later, or a token that can write to Actions, and {_AGAIN}",
             )
+        self._require_pollers_online("move", dict.fromkeys(self.files, "moved"))
         await actions.require_status_access()
         await self._poll("the move has not begun")  # it could not finish either
         earlier = self._describe_earlier_attempt()
@@ -102,11 +103,14 @@ class Handover:
         for index, file in enumerate(self._list_active()):
             async with self._forget_if_denied(() if index or self.list_bound() else previous.keys() - recorded):
                 await actions.set_enabled(file, is_enabled=False)
-        numbering, after = await self._record_history()
+        numbering, recorded_refs = await self._record_history()
         unfinished = [UNFINISHED_PREFIX + file for file in self.files]
         await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, "yes"))
         await self._switch_modes()
-        started = await CatchUp(state.workflows, actions, after, self.files).start_moved_runs()
+        # A poller with the old modes records events without their runs, and no other poller would repeat those.
+        await self._wait_for_pollers("the move has not finished, because {} may skip the events of its workflows")
+        after = await self._fetch_refs()
+        started = await CatchUp(state.workflows, actions, recorded_refs, self.files).start_moved_runs()
         await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, ""))
         return [*earlier, *numbering, *_describe_gap(before, after), *started]
 
@@ -248,13 +252,14 @@ class Handover:
         state, before, notes = self.state, await self._fetch_refs(), self._describe_earlier_attempt()
         previous = {file: self._get_previous(file) for file in self.files}
         modes = {file: self._get_undone_mode(file) for file in self.files}
-        self._require_pollers_online(modes)
+        if "moved" in map(state.get_mode, self.files):
+            self._require_pollers_online("undo", modes)
         await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
         await self.sync.sync(state.workflows.subscription, is_leader=False)
         await write_modes(self._peer, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         if set(self.files) & set(state.list_touched()):  # the end of shadow runs starts nothing on the forge
-            await self._wait_for_pollers()
+            await self._wait_for_pollers("the workflows run nowhere at the moment, because {} may still start them")
         await cancel_waiting_runs(self._peer, self.waiting)  # an approval would deploy them after the forge's runs
         await self._reset_schedules()  # a scheduled time may have passed
         if self._revokes_write():
@@ -294,18 +299,19 @@ class Handover:
         digests = read_notes(peer, build_topic(repository.id, ACKNOWLEDGED))
         return [member for member in read_pollers(peer, repository) if digests.get(member, "") != digest]
 
-    def _require_pollers_online(self, changes: Mapping[str, str]) -> None:
-        """Keep the workflows running here if it is already known that the undo could not finish."""
+    def _require_pollers_online(self, step: str, changes: Mapping[str, str]) -> None:
+        """Leave the workflows where they are if it is already known that the step could not finish."""
         members = self._peer.replica.members
         offline = [member for member in self._list_unaware_pollers(changes) if not members.is_online(member)]
-        if offline and "moved" in map(self.state.get_mode, self.files):
+        if offline:
             raise TryLater(
-                "the undo has not begun, because a member with access to the repository is offline: "
+                f"the {step} has not begun, because a member with access to the repository is offline: "
                 + ", ".join(sorted(map(members.get_name, offline))),
                 f"start or remove that machine, and {_AGAIN}",
             )
 
-    async def _wait_for_pollers(self) -> None:
+    async def _wait_for_pollers(self, problem: str) -> None:
+        """Raise TryLater with the `problem`, formatted with their names, if some have not acknowledged the modes."""
         peer, repository = self._peer, self.state.repository
         await acknowledge_modes(peer, repository.id)
 
@@ -316,10 +322,7 @@ class Handover:
             while list_waiting():
                 await changes.wait()
         if waiting := list_waiting():
-            raise TryLater(
-                f"the workflows run nowhere at the moment, because {', '.join(waiting)} may still start them",
-                f"start or remove that machine, and {_AGAIN}",
-            )
+            raise TryLater(problem.format(", ".join(waiting)), f"start or remove that machine, and {_AGAIN}")
 
     def _get_former_app(self, check: RequiredCheck) -> int:
         """Return the App to which a check was bound, unless that is the coterie's own, which no longer provides it."""

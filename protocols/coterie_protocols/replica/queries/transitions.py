@@ -37,13 +37,14 @@ class TransitionQueries:
         head, synced = next(self.iterate_history(topic, subject), None), self._state.get_note(topic, SYNCED_KEY)
         return head if head and head.is_current({SYNCED_KEY: synced.text} if synced else {}) else None
 
-    def locate_commit(self, topic: str, ref: str, commit: str) -> ForgeOrder | None:
-        """Return the place of the last time that a ref had a commit.
+    def locate_commit(self, topic: str, ref: str, commit: str, key: str = "") -> ForgeOrder | None:
+        """Return the place of the last time that a ref had a commit, or that a pull request's cursor `key` had it.
 
         A commit that is missing from the history has no place, because it may be newer than the head: its record may
         have lost, or be yet to come. While only notes describe the ref, it precedes all transitions.
         """
-        found = next((item for item in self.iterate_history(topic, ref) if item.cursors.get(ref) == commit), None)
+        history = self.iterate_history(topic, ref)
+        found = next((item for item in history if item.cursors.get(key or ref) == commit), None)
         chain = derive_chain_id(topic, ref)
         if found is None:
             return None if self.get_current_head(topic, ref) else ForgeOrder(chain)
