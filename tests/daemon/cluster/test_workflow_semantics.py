@@ -41,6 +41,25 @@ def is_running(view: RunView, id: str) -> bool:
     return (job := get_job(view, id)) is not None and job.step is not None
 
 
+async def test_the_conclusions_of_workflow_run(tmp_path: Path) -> None:
+    fails = f"{LINUX}, steps: [{{run: exit 1}}]"
+    cases = {
+        f"a: {{{PASSES}}}, b: {{if: false, {PASSES}}}": "success",
+        f"a: {{continue-on-error: true, {fails}}}": "success",
+        f"a: {{{fails}}}, b: {{needs: a, {PASSES}}}": "failure",
+        f"a: {{timeout-minutes: 0.001, {BLOCKS}}}": "cancelled",
+    }
+    async with open_cluster(tmp_path) as cluster:
+        runs = cluster.service.peer.replica.runs
+        for jobs, conclusion in cases.items():
+            run = (await cluster.service.submit(build(jobs))).run
+            await cluster.wait_until(run, lambda view: view.ended_at)
+            record = runs.get(RunId(run))
+            plan = decode_submission_untrusted(cluster.service.blobs.read_bytes(record.submission.op.plan))
+            for action, expected in (("requested", None), ("in_progress", None), ("completed", conclusion)):
+                assert build_workflow_run_event(action, record, plan, runs)["workflow_run"]["conclusion"] == expected
+
+
 async def test_called_jobs_have_their_own_labels(tmp_path: Path) -> None:
     request = build(f"call: {{{CALL}}}", f"here: {{{PASSES}}}, there: {{runs-on: gpu, steps: [{{run: 'true'}}]}}")
     async with open_cluster(tmp_path) as cluster:

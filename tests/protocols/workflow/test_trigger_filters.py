@@ -89,6 +89,23 @@ def test_the_run_of_a_workflow_is_filtered_by_name_branch_and_type() -> None:
 
 
 @pytest.mark.parametrize(
+    ("filters", "starts"),
+    [
+        ({"branches": ("release/**",)}, True),
+        ({"branches": ("release/**", "!release/1")}, False),
+        ({"branches": ("main",)}, False),
+        ({"branches_ignore": ("release/*",)}, False),
+        ({"branches_ignore": ("main",)}, True),
+        ({"types": ("in_progress",)}, True),
+        ({"types": ("requested", "completed")}, False),
+    ],
+)
+def test_each_filter_of_workflow_run(filters, starts: bool) -> None:
+    payload = {"action": "in_progress", "workflow_run": {"name": "Build", "head_branch": "release/1"}}
+    assert match_trigger(Trigger("workflow_run", **filters), "workflow_run", payload).starts == starts
+
+
+@pytest.mark.parametrize(
     ("workflows", "name", "starts"),
     [
         ((r"C\+\+ build",), "C++ build", True),
