@@ -1,4 +1,4 @@
-"""Installs this version and release 0.3.0 side by side, for the benchmarks that compare them.
+"""Installs this version and release 0.3.0 side by side, for benchmarks and the test of an upgrade.
 
 The release comes from the Git history of this clone, and uses the installed dependencies.
 """
@@ -36,8 +36,8 @@ class Installation:
         [packages] = home.glob("venv/lib/python*/site-packages")
         paths = [*(str(source / name) for name in SOURCE_DIRS), sysconfig.get_path("purelib")]
         (packages / "coterie.pth").write_text("\n".join(paths))
-        self.home = home
-        self._command = (home / "venv/bin/python", "-m", "coterie.cli")
+        self.home, self.python = home, home / "venv/bin/python"
+        self._command = (self.python, "-m", "coterie.cli")
         self._env = {"PATH": os.environ["PATH"], "HOME": str(home)}
 
     def run(self, *arguments: str | Path, cwd: Path | None = None) -> bytes:

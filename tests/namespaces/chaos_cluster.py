@@ -67,16 +67,22 @@ class ChaosCluster:
 
     def _start(self) -> None:
         founder, *others = (node.daemon for node in self.nodes)
-        init_coterie(founder.data_dir, "chaos")
+        self._init(founder)
         founder.start().wait_until_ready()
         for daemon in others:
             token = founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
-            join(daemon.data_dir, token, daemon.data_dir.name, (), 2)
+            self._join(daemon, token)
             daemon.start()
         for node in self.nodes:
             self.peers[node.name] = node.daemon.wait_until_ready()["peer"]
         for node in self.nodes:
             until(node.daemon.client.status, lambda it: it["connected"] == 2 and len(it["voters"]) == 3, START_S_MAX)
+
+    def _init(self, daemon: DaemonProcess) -> None:
+        init_coterie(daemon.data_dir, "chaos")
+
+    def _join(self, daemon: DaemonProcess, token: str) -> None:
+        join(daemon.data_dir, token, daemon.data_dir.name, (), 2)
 
     def wait_until_final(self) -> None:
         """Wait until all machines agree, nothing runs, and every run is final."""

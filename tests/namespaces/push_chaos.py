@@ -5,6 +5,7 @@ The test runs in the network namespace of the forge, so its pushes never fail an
 
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
@@ -53,15 +54,22 @@ jobs:
 class PushChaosTest:
     """A forge, a developer who pushes to it, and a cluster with faults in which every member has access."""
 
-    def __init__(self, lab: Lab, directory: Path, seed: int) -> None:
-        self.cluster = ChaosCluster(lab, directory, SETTINGS)
+    def __init__(self, lab: Lab, directory: Path, seed: int, cluster: ChaosCluster | None = None) -> None:
+        self.cluster = cluster or ChaosCluster(lab, directory, SETTINGS)
         self.history = PushHistory(pauses=self.cluster.pauses)
         self._forge = lab.machine("forge", self.cluster.switch)
         self._seed, self._ledger, self._work = seed, directory / "ledger", WorkTree(directory / "app")
         self._ledger.touch()
 
     def run(self, duration_s: float, fault_s_max: float) -> None:
-        """Deploy one push, push during `duration_s` of faults, and wait until the clock and the forge have settled."""
+        """Push during `duration_s` of faults."""
+        self.push_during(
+            lambda: self.cluster.inject_faults(self._list_faults(), self._seed, duration_s, fault_s_max),
+            max(10.0, 4 * duration_s / RUNS_MAX),
+        )
+
+    def push_during(self, disturb: Callable[[], None], interval_s_max: float) -> None:
+        """Deploy one push, push until `disturb` returns, and wait until the clock and the forge have settled."""
         with (
             enter_network(self._forge),
             serve_gitea(str(self._forge.address), queues_pushes=True) as gitea,
@@ -72,9 +80,9 @@ class PushChaosTest:
             self._wait_for_runs()
             stop = threading.Event()
             with ThreadPoolExecutor(1) as pool:
-                developer = pool.submit(self._push_until, stop, max(10.0, 4 * duration_s / RUNS_MAX))
+                developer = pool.submit(self._push_until, stop, interval_s_max)
                 try:
-                    self.cluster.inject_faults(self._list_faults(), self._seed, duration_s, fault_s_max)
+                    disturb()
                 finally:
                     stop.set()
             developer.result()

@@ -95,6 +95,8 @@ class DaemonProcess:
     settings: Mapping[str, object] = field(default_factory=dict[str, object])
     process: "subprocess.Popen[bytes] | ForkedCommand | None" = None
     env: Mapping[str, str] = field(default_factory=dict[str, str])
+    python: Path | None = None
+    """The interpreter of another installation."""
     _stderr: Path = field(default=Path())
 
     @property
@@ -123,12 +125,12 @@ class DaemonProcess:
         self._stderr = self.data_dir.parent / f"{self.data_dir.name}.log"
         with self._stderr.open("wb") as log:
             match self.wrapper:
-                case ():
+                case () if self.python is None:
                     self.process = ForkedCommand(command, env, log.fileno(), log.fileno())
-                case ("ip", "netns", "exec", network):
+                case ("ip", "netns", "exec", network) if self.python is None:
                     self.process = ForkedCommand(command, env, log.fileno(), log.fileno(), network)
                 case _:
-                    wrapped = [*self.wrapper, sys.executable, "-m", "coterie.cli", *command]
+                    wrapped = [*self.wrapper, self.python or sys.executable, "-m", "coterie.cli", *command]
                     self.process = subprocess.Popen(wrapped, stdout=log, stderr=log, env=env)
         return self
 
