@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.clock.submission import Expand, ForgeOrder, TaskSpec
 from coterie_protocols.clock.transitions import Observe
-from coterie_protocols.effects import Effect, Save, StartTask, ViewChanged
+from coterie_protocols.effects import Effect, Save, StartTask, StopTask, ViewChanged
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import NeedResult
@@ -48,6 +48,7 @@ class FinalityChecker:
         self._pauses: list[tuple[str, float, float]] = []
         self._overlaps: list[tuple[Attempt, float, str]] = []
         self._parents: dict[str, str] = {}  # of the transitions of refs, pull requests and releases
+        self._expanded: dict[tuple[RunId, str], TaskSpec] = {}  # a run forgets the tasks of a discarded expansion
 
     def record_pause(self, machine: str, from_s: float, to_s: float) -> None:
         self._pauses.append((machine, from_s, to_s))
@@ -79,10 +80,15 @@ class FinalityChecker:
             for op in effect.event.ops if isinstance(effect, Save) else ():
                 if isinstance(op, Observe):
                     self._parents |= {item.id: item.parent for item in op.transitions if item.cursors}
+                elif isinstance(op, Expand):
+                    self._expanded |= {(op.run, spec.id): spec for spec in op.tasks}
             run = replica.runs.get(effect.run) if isinstance(effect, StartTask | ViewChanged) and effect.run else None
             if run is None or run.sequence is None:
                 continue
             if isinstance(effect, StartTask):
+                stopped = (stop.claim for stop in effects if isinstance(stop, StopTask))
+                if effect.task not in run.specs and effect.claim not in stopped:
+                    yield f"1: {effect.task} keeps running, although it is no longer a task of {run.id}"
                 yield from self._record_start(replica, run, effect)
             else:
                 self._changed.setdefault(machine, set()).add(run.id)
@@ -98,7 +104,7 @@ class FinalityChecker:
             yield f"2: {start.task} started in the final run {run.id}"
         self._inputs[start.claim] = _describe_needs(start.needs)
         assert run.submission is not None
-        op, spec = run.submission.op, run.specs[start.task]
+        op, spec = run.submission.op, run.specs.get(start.task) or self._expanded[run.id, start.task]
         if spec.deferred or not (spec.protected or op.guarantee == "at-most-once") or start.worker is not None:
             return
         if start.fencing_token is None:
