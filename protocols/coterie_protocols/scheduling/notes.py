@@ -16,7 +16,7 @@ from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC, is_record_topic
+from coterie_protocols.scheduling.repositories import DISCOVERY_TOPIC_PREFIXES, DISPATCH_TOPIC, is_record_topic
 from coterie_protocols.scheduling.repositories import TOPIC_PREFIX as REPOSITORY_TOPIC_PREFIX
 
 NAMES_TOPIC: Final = "names"
@@ -159,7 +159,9 @@ def is_note_authorized(header: Header, topic: str, key: str, text: str, authorit
         return False  # a key under another admin's name would outlast the removal of its author
     if topic.startswith(SHARED_TOPIC_PREFIX):
         return authority.had_role(header, "admin")
-    if topic.startswith((REPOSITORY_TOPIC_PREFIX, RESEALED_TOPIC_PREFIX, NOTIFIED_TOPIC_PREFIX)):
+    if topic.startswith(
+        (REPOSITORY_TOPIC_PREFIX, *DISCOVERY_TOPIC_PREFIXES, RESEALED_TOPIC_PREFIX, NOTIFIED_TOPIC_PREFIX)
+    ):
         return is_authorized_poller(header, authority)
     if topic == LINK_GENERATIONS_TOPIC:  # any other value could make a revoked link valid again
         return (text == LINK_REVOKED and key != ALL_RUNS) or authority.had_role(header, "admin")

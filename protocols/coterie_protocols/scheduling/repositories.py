@@ -14,6 +14,8 @@ from coterie_protocols.clock.provenance import HOST_TYPES, HostType, Provenance
 
 TOPIC_PREFIX: Final = "repositories/"
 INDEX_TOPIC: Final = f"{TOPIC_PREFIX}index"
+DISCOVERY_TOPIC_PREFIXES: Final = ("repository ", "owner ")
+"""The topics with the progress of discovery. Pollers derive events from them, so only pollers can write them."""
 DISPATCH_TOPIC: Final = "dispatch"
 """The topic in which any submitter asks a poller to start a workflow."""
 PROBLEMS: Final = "problems"

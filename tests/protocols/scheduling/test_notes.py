@@ -119,6 +119,8 @@ ADMIN, POLLER, SUBMITTER, WORKER = 1, 2, 3, 4
         ("shared/oidc", f"active/0/{key(POLLER).peer_id}", "x", set()),
         ("resealed/index", "id", "x", {ADMIN, POLLER}),
         ("repositories/index", "id", "x", {ADMIN, POLLER}),
+        ("repository github.com/acme/app", "refs/heads/main", "x", {ADMIN, POLLER}),
+        ("owner github.com/acme", "newest", "0", {ADMIN, POLLER}),
         ("notify target", "since", "x", {ADMIN, POLLER}),
         ("run link urls", key(POLLER).peer_id, "x", {POLLER}),
         ("run link urls", key(SUBMITTER).peer_id, "x", set()),

@@ -34,7 +34,7 @@ from coterie.forge.responses import is_temporary
 from coterie.peer.fork_requests import get_decision_to_act_on
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 
@@ -220,6 +220,11 @@ class RepositorySync:
         repository = subscription.repository
         if subscription.is_removed():
             return
+        if repository.is_shared and not self._may_publish:  # no member would accept its cursors
+            raise NotAllowed(
+                f"this machine cannot start the runs of {repository.name}, so they wait for the next poll",
+                "give it the role `submit`, and `work` or `admin`",
+            )
         if is_leader:
             await self.record(repository)
         overdue = state.open_records.list_overdue(self.starter.peer, repository.id)
