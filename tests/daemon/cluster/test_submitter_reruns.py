@@ -64,7 +64,11 @@ async def test_a_reported_rerun_restores_no_cache_that_a_submitter_can_save(
         rerun = resolve_authority(submitter, await rerun_and_cancel(submitter, first, plan, change))
         original, submitted = (resolve_authority(submitter, run) for run in (first, await submitter.submit(PLAIN)))
     assert set(original.cache_scopes).isdisjoint(submitted.cache_scopes)
-    assert rerun.cache_scopes == (submitted if change else original).cache_scopes
+    if change == "unknown predecessor":  # anyone may have chosen its files
+        assert rerun.cache_scopes[0] not in (*original.cache_scopes, *submitted.cache_scopes)
+        assert rerun.cache_scopes[1::2] == submitted.cache_scopes[1::2]
+    else:
+        assert rerun.cache_scopes == (submitted if change else original).cache_scopes
     assert not rerun.is_fetched
     if not change:
         assert rerun.cache_access == rerun.limit_cache_access(FULL_CACHE_ACCESS) == {"restore"}

@@ -40,7 +40,7 @@ def list_non_pollers(run: Run, replica: Replica) -> list[str]:
     """
     members: list[str] = [*filterfalse(replica.coterie.repositories.is_poller, list_causers(run, replica))]
     pruned = _find_pruned_attempt(run, replica)
-    return members or ([pruned] if pruned else [])
+    return [*members, pruned] if pruned else members
 
 
 def has_foreign_files(run: Run, replica: Replica) -> bool:
