@@ -25,6 +25,7 @@ dependencies:
     'me/inner@v1': {commit: 'sha1-%(inner)s', uses: ['me/outer@v1']}
     'me/inner@main': {commit: 'sha1-%(inner)s'}
 """
+NOT_A_FILE = "actions.lock of me/shared@v1: it is not a file inside that repository"
 
 
 @pytest.fixture(scope="module")
@@ -82,6 +83,7 @@ async def test_the_lockfile_is_enforced(
     [
         ("me/outer@v1", "success", "ran-locked"),
         ("me/inner@main", "failure", "actions.lock of me/shared@v1 does not list me/inner@main"),
+        ("me/outer@v1", "failure", NOT_A_FILE),
     ],
 )
 async def test_a_called_workflow_follows_the_lockfile_of_its_own_repository(
@@ -90,6 +92,9 @@ async def test_a_called_workflow_follows_the_lockfile_of_its_own_repository(
     path, shared = ".github/workflows/build.yml", tmp_path / "shared"
     (shared / LOCK_FILE).parent.mkdir(parents=True)
     (shared / LOCK_FILE).write_text(mirrors[1].replace("test.yml", path))
+    if expected == NOT_A_FILE:
+        outside = (shared / LOCK_FILE).rename(tmp_path / "outside.lock")
+        (shared / LOCK_FILE).symlink_to(outside)
     sources = ActionSources(mirrors=mirrors[0], overrides={"me/shared@v1": shared})
     settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE, actions=sources)
     harness, name = RunnerHarness(tmp_path, settings), f"me/shared/{path}@v1"

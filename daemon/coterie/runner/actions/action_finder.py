@@ -185,7 +185,10 @@ class ActionFinder:
                     self.sources.trace.block(f"it could not read {self._lock_name}")
                 self._write(f"##[warning]cannot look for {self._lock_name}, so no action is pinned: {error}")
                 return None
-            return read_guarded(root / LOCK_FILE, root, FILE_BYTES_MAX)
+            data = read_guarded(root / LOCK_FILE, root, FILE_BYTES_MAX)
+            if data is None and await trio.to_thread.run_sync(os.path.lexists, root / LOCK_FILE):
+                raise BadMessage("it is not a file inside that repository")
+            return data
 
     async def resolve_deferred(self, use: StepInstance, depth: int) -> None:
         """Resolve the action of a step that is starting. Raise JobStepFailed on failure."""
