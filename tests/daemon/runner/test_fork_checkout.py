@@ -122,6 +122,7 @@ def build_update(event: str, branch: str, author: str = "ada", is_merged: bool =
 def test_each_name_of_dependabots_code_is_recognized(event: str) -> None:
     for ref in (HEAD, HEAD[:7], BUMP, f"refs/heads/{BUMP}", "refs/pull/1/merge"):
         assert selects_dependabot(event, build_update(event, BUMP), ref), ref
+    assert selects_dependabot(event, build_update(event, f"\N{NO-BREAK SPACE}{BUMP}"), BUMP)  # inputs are trimmed
     assert not any(selects_dependabot(event, build_update(event, BUMP), ref) for ref in ("", "main"))
     assert not any(selects_dependabot(event, build_update(event, "fix"), ref) for ref in (HEAD, "fix"))
 

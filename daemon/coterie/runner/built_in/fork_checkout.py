@@ -128,6 +128,7 @@ def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> boo
         commits = [get_string_at(payload, event, "head_sha"), get_string_at(payload, event, "head_commit", "id")]
     else:
         return False
+    branch = branch.strip()  # like the input, so that a fork cannot hide the name behind a Unicode space
     if not ref or not (is_dependabot_branch(branch) or author == DEPENDABOT_LOGIN):
         return False
     return _names_pull_request(ref, commits) or ref in (branch, f"refs/heads/{branch}")
