@@ -165,6 +165,12 @@ async def test_a_job_cannot_write_a_command_through_graphql(tmp_path):
     assert received == []
 
 
+async def test_the_role_of_the_credentials_owner_is_omitted(tmp_path):
+    async with open_job(tmp_path, {}) as (job, received):
+        assert not await find_denial(job, f"{{ {OWN} {{ role: viewerPermission viewerCanAdminister name }} }}")
+    assert " ".join(received[0].split()) == f"{{ {OWN} {{ name }} }}"
+
+
 async def test_an_omitted_field_leaves_the_rest_of_the_query_intact(tmp_path):
     async with open_job(tmp_path, {}) as (job, received):
         assert not await find_denial(job, f"{{ {OWN} {{ ... on Repository {{ parent {{ id }} }} name }} }}")

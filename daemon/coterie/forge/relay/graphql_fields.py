@@ -76,7 +76,7 @@ _REPOSITORY_FIELDS: Final = {name: scopes for scopes, names in _FIELDS_BY_PERMIS
 _RELEASE_SCOPES: Final[Mapping[str, Scope]] = {"releases": "releases", "release": "release"}
 _COMMIT_FIELDS: Final = _split("history commit mergeCommit potentialMergeCommit tagCommit")
 _SECRET_VALUE: Final = re.compile(
-    r"tempCloneToken|mirrorUrl|viewer(?!Can[A-Z]|(?:Permission|DidAuthor|HasReacted|DefaultMergeMethod)$).*"
+    r"tempCloneToken|mirrorUrl|viewer(?!Can[A-Z]|(?:DidAuthor|HasReacted|DefaultMergeMethod)$).*"
 )
 """The viewer is the credential's owner, whose email addresses are among the values of a repository."""
 _LINKS: Final = _split(
@@ -96,8 +96,10 @@ _IDENTITY_VALUES: Final = _split(
 )
 _ISSUE_TYPE_VALUES: Final = _IDENTITY_VALUES | _split("description color")
 """Elsewhere, a description could be that of a private repository."""
-_OMITTED: Final = _split("branchProtectionRule parent projectCards subIssues blockedBy blocking")
-"""Fields that `gh` requests by default, and that show settings or may belong to other repositories."""
+_OMITTED: Final = _split(
+    "branchProtectionRule parent projectCards subIssues blockedBy blocking viewerPermission viewerCanAdminister"
+)
+"""Fields that `gh` requests, and that show settings or the credential's role, or may belong to other repositories."""
 
 
 @dataclass(slots=True)
