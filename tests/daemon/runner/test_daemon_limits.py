@@ -128,3 +128,16 @@ async def test_no_more_entries_are_kept_than_a_path_can_have(tmp_path: Path, mon
     monkeypatch.setattr("coterie.runner.jobs.job_state.prepend_paths", record)
     await RunnerHarness(tmp_path).run_steps("- run: seq 9 >>$GITHUB_PATH\n- run: seq 10 70000 >>$GITHUB_PATH")
     assert max(counts) == 65_536
+
+
+@pytest.mark.parametrize(("limit", "value"), [("NESTED_STEPS_MAX", 5), ("DEFINITIONS_BYTES_MAX", 200)])
+async def test_nested_actions_cannot_multiply_without_bound(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(f"coterie.runner.actions.action_finder.{limit}", value)
+    files = {
+        "a/action.yml": "runs: {using: composite, steps: [{uses: $/b}, {uses: $/b}, {uses: $/b}]}",
+        "b/action.yml": "runs: {using: composite, steps: [{run: 'true', shell: sh}]}",
+    }
+    result = await RunnerHarness(tmp_path).run_with_files(files, "- uses: $/a")
+    assert "split the job" in result.reason

@@ -25,6 +25,7 @@ from coterie.sandbox.untrusted_files import (
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie.system.input_files import read_workflow_in_tree
+from coterie.system.symlinks import path_exists
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, find_action_violation
 from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, read_action_untrusted
@@ -50,6 +51,10 @@ from coterie_protocols.workflow.model import Step
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
 
 DEPTH_MAX: Final = 9
+NESTED_STEPS_MAX: Final = 10_000
+"""The steps of all composite actions in a job. Their number can grow exponentially with the depth."""
+DEFINITIONS_BYTES_MAX: Final = 8 * 1024 * 1024
+"""The total size of the action files that a job reads. An action of its own repository is read for each use."""
 _SELF_DIR: Final = "$"
 """The name of the run's repository in the actions directory. It cannot collide with an owner's name."""
 _METADATA_FILES: Final = ("action.yml", "action.yaml")
@@ -94,6 +99,7 @@ class ActionFinder:
         self._file, self._path = None if is_top_level else read_reference(file), file
         self._lock: ActionLock | None = None
         self._has_read_lock = False
+        self._nested_steps = self._definition_bytes = 0
 
     async def prepare(self, steps: Sequence[Step]) -> tuple[StepInstance, ...]:
         """Resolve the repository actions of `steps`. Raise JobStepFailed or DeniedByPolicy on failure.
@@ -212,20 +218,28 @@ class ActionFinder:
             return ()
         if depth >= DEPTH_MAX:
             raise JobStepFailed(f"Composite action depth exceeded max depth {DEPTH_MAX}")
+        self._nested_steps += len(action.definition.runs.steps)
+        if self._nested_steps > NESTED_STEPS_MAX:
+            raise JobStepFailed(f"the job's composite actions have more than {NESTED_STEPS_MAX} steps; split the job")
         return await self._prepare(action.definition.runs.steps, action.reference, depth + 1)
+
+    def _count_definition(self, data: bytes) -> None:
+        self._definition_bytes += len(data)
+        if self._definition_bytes > DEFINITIONS_BYTES_MAX:
+            raise JobStepFailed(f"the job's action files exceed {DEFINITIONS_BYTES_MAX} bytes in total; split the job")
 
     async def _resolve_self(self, reference: SelfAction) -> ResolvedAction:
         if self._source is None:
             raise JobStepFailed(f"cannot resolve '{reference}': the run was submitted without a source tree")
         root = self._actions_dir / _SELF_DIR
-        if not root.exists():
+        if not path_exists(root):
             with translate_disk_errors(self._actions_dir):
                 await trio.to_thread.run_sync(
                     _extract_self_repository, self._source, self._staging_dir, self._actions_dir
                 )
         if not is_free_of_symlinks(root):
             raise JobStepFailed(f"cannot read '{reference}': a step has replaced {root}")
-        action = _read_action(reference, root / reference.path, root)
+        action = _read_action(reference, root / reference.path, root, self._count_definition)
         if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
         return action
@@ -251,7 +265,7 @@ class ActionFinder:
             raise _ActionUnavailable(str(error)) from None
         except ActionNotFound as error:
             raise JobStepFailed(str(error)) from None
-        action = _read_action(reference, root / reference.path, root)
+        action = _read_action(reference, root / reference.path, root, self._count_definition)
         if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
         return action
@@ -264,7 +278,7 @@ class ActionFinder:
 
     def _resolve_local(self, reference: LocalAction) -> ResolvedAction:
         directory = self._workspace / reference.path
-        action = _read_action(reference, directory, self._resolved_workspace)
+        action = _read_action(reference, directory, self._resolved_workspace, self._count_definition)
         if action is None:
             raise JobStepFailed(
                 f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under '{os.path.normpath(directory)}'. "
@@ -303,12 +317,16 @@ def _extract_self_repository(source: Path, staging_dir: Path, directory: Path) -
 
 
 def _read_action(
-    reference: LocalAction | SelfAction | RepositoryAction, directory: Path, root: Path
+    reference: LocalAction | SelfAction | RepositoryAction,
+    directory: Path,
+    root: Path,
+    on_read: Callable[[bytes], None],
 ) -> ResolvedAction | None:
     """Read the action in `directory`, or return None if there is none. Raise JobStepFailed if it is invalid."""
     for name in _METADATA_FILES:
         data = read_guarded(directory / name, root, FILE_BYTES_MAX)
         if data is not None:
+            on_read(data)
             try:
                 return ResolvedAction(
                     reference, read_action_untrusted(f"{str(reference).rstrip('/')}/{name}", data), directory
