@@ -454,3 +454,16 @@ def test_jobs_have_distinct_names_and_can_be_selected_by_them() -> None:
     run = scenario.make_harness().replica.state.run(scenario.run)
     assert run is not None
     assert [task.id for name in ("Unit", "unit TESTS") for task in find_task_specs(run, name)] == ["Unit", "a"]
+
+
+@pytest.mark.parametrize("status", ["success", "failure"])
+@pytest.mark.parametrize("is_in_time", [True, False])
+def test_only_a_cancel_before_the_last_result_changes_the_conclusion(status: str, is_in_time: bool) -> None:
+    scenario = RunScenario(submit())
+    claimed = scenario.claim()
+    steps = [lambda: scenario.history.write(1, cancel(scenario.run)), lambda: scenario.finish(claimed, status)]
+    for step in steps if is_in_time else reversed(steps):
+        step()
+    runs = scenario.make_harness().replica.runs
+    run = runs.get(scenario.run)
+    assert (runs.get_status(run), runs.get_event_conclusion(run)) == (status, "cancelled" if is_in_time else status)

@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.overview.overview import OverviewService
@@ -58,6 +59,21 @@ async def test_the_conclusions_of_workflow_run(tmp_path: Path) -> None:
             plan = decode_submission_untrusted(cluster.service.blobs.read_bytes(record.submission.op.plan))
             for action, expected in (("requested", None), ("in_progress", None), ("completed", conclusion)):
                 assert build_workflow_run_event(action, record, plan, runs)["workflow_run"]["conclusion"] == expected
+
+
+async def test_a_cancelled_run_concludes_cancelled_although_its_job_survived(tmp_path: Path) -> None:
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    request = build(f"a: {{if: always(), {LINUX}, steps: [{{if: always(), run: 'cat {fifo}'}}]}}")
+    async with open_cluster(tmp_path) as cluster:
+        run, runs = (await cluster.service.submit(request)).run, cluster.service.peer.replica.runs
+        await cluster.wait_until(run, lambda view: is_running(view, "a"))
+        await cluster.service.cancel(run, "")
+        await trio.Path(fifo).write_text("")
+        assert (await cluster.wait_until(run, lambda view: view.finality == "final")).status == "success"
+        record = runs.get(RunId(run))
+        plan = decode_submission_untrusted(cluster.service.blobs.read_bytes(record.submission.op.plan))
+        assert build_workflow_run_event("completed", record, plan, runs)["workflow_run"]["conclusion"] == "cancelled"
 
 
 async def test_called_jobs_have_their_own_labels(tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ def build_workflow_run_event(
         "run_attempt": get_run_attempt(run),
         "event": submission.event,
         "status": RUN_STATUSES[action],
-        "conclusion": runs.get_conclusion(run) if action == "completed" else None,
+        "conclusion": runs.get_event_conclusion(run) if action == "completed" else None,
         # The built-in checkout recognizes Dependabot's code by this name, whatever a submitter has called it.
         "head_branch": git.dependabot_ref.removeprefix("refs/heads/") or git.head_ref or git.ref_name,
         "head_sha": head_sha,

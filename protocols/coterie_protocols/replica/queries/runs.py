@@ -126,6 +126,17 @@ class RunQueries:
         """Return the status of the run, or `skipped` if it skipped all its jobs. This may load the run's records."""
         return get_conclusion(self.get_status(run), self._iter_job_statuses(run))
 
+    def get_event_conclusion(self, run: Run) -> Conclusion:
+        """Return the conclusion for `workflow_run`: a run that was cancelled before its last result is `cancelled`.
+
+        Lamport times give all members the same order, and put a cancel before each result whose author knew of it.
+        """
+        cancel = self.get_cancellation(run)
+        results = self.get_results(run) if cancel and not cancel[1].waiting else ()
+        if cancel and any(cancel[0].lamport <= done.header.lamport for done in results):
+            return "cancelled"
+        return self.get_conclusion(run)
+
     def _iter_job_statuses(self, run: Run) -> Iterator[str]:
         for view in (self.get_task(run, task) for task, spec in run.specs.items() if spec.role not in ("open", "lock")):
             if view.done is not None and view.done.op.jobs and view.status == "success":  # a whole run
