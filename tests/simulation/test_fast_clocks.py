@@ -79,6 +79,25 @@ def test_fast_machine_of_two_starts_its_shared_workflow_on_time() -> None:
     assert find_violations([JUMP], THREE[:2], shared=True) == set()
 
 
+def isolate_and_restart(until_s: float) -> list[Fault]:
+    return [
+        Partition(frozenset(THREE[:1]), frozenset(THREE[1:2]), 20.0, until_s, notice_s=1.0),
+        Crash("founder", 21.0, 5.0),
+        Crash("founder", 35.0, 2.0),
+    ]
+
+
+@pytest.mark.parametrize("missed", ["latest", "all"])
+def test_fast_machine_remembers_its_lead_when_it_restarts_alone(missed: str) -> None:
+    faults = [JUMP, *isolate_and_restart(TIMES_S[1] + 40)]
+    assert find_violations(faults, THREE[:2], shared=True, missed=missed) == set()
+
+
+def test_remembered_lead_ends_with_the_first_heartbeat_if_the_clock_was_corrected() -> None:
+    faults = [JUMP, *isolate_and_restart(45.0), Skew("founder", 23.0, -AHEAD_S)]
+    assert find_violations(faults, THREE[:2], shared=True, missed="all") == set()
+
+
 def test_end_time_from_a_fast_clock_does_not_count_as_an_overlap() -> None:
     assert find_violations([JUMP], THREE[:2], overlap="skip") == set()
 

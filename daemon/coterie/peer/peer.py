@@ -90,6 +90,9 @@ from coterie_protocols.stimuli import (
 NOTES_PER_OP_MAX: Final = 64
 """The number of notes per op, limited so that the op fits in an event."""
 BOOT_TIME_KEY: Final = "boot-ms"
+CLOCK_LEAD_KEY: Final = "clock-lead-ms"
+CLOCK_LEAD_CHANGE_MS_MIN: Final = 1000
+"""Smaller changes come from the transit times of heartbeats, and are not worth a write."""
 DUPLICATE_IDENTITY_HINT: Final = "on the cloned machine, run `coterie down` and then `coterie peer renew`"
 DRAIN_KEY: Final = "draining"
 GROUP_KEY_METADATA_KEY: Final = "group-key"
@@ -135,6 +138,7 @@ class Peer:
         self._store = store
         replica.persistence.restore_group_key(bytes.fromhex(store.get_metadata(GROUP_KEY_METADATA_KEY) or ""))
         replica.persistence.restore_promises(bytes.fromhex(store.get_metadata(PROMISES_KEY) or ""))
+        self._clock_lead_ms = int(store.get_metadata(CLOCK_LEAD_KEY) or 0)
         self._wall_ms = wall_ms
         self._settings = settings
         self._inbox = Inbox(settings.inbox_max, verifier)
@@ -195,6 +199,7 @@ class Peer:
             self._network, self._blob_fetcher, self._nursery = network, blob_fetcher, nursery
             self._runner, self._launcher = runner, launcher
             self._blob_watcher = BlobWatcher(blob_fetcher.estimate_transfer, self.deliver)
+            self.replica.persistence.restore_clock_lead(self._clock_lead_ms, self.now())
             draining = bool(self._store.get_metadata(DRAIN_KEY))
             self._execute(
                 self.replica.start(self.now(), network.addresses(), self._record_boot_time(), draining=draining)
@@ -221,6 +226,14 @@ class Peer:
                 self._execute(effects)  # the next stimulus needs the staged events or the new log
                 effects = []
         self._execute(effects)
+        self._record_clock_lead(now)
+
+    def _record_clock_lead(self, now: Instant) -> None:
+        """Save how far the system clock is ahead, so that no schedule starts early after a restart in isolation."""
+        lead_ms = self.replica.persistence.export_clock_lead_ms(now)
+        if abs(lead_ms - self._clock_lead_ms) >= CLOCK_LEAD_CHANGE_MS_MIN:
+            self._store.set_metadata(CLOCK_LEAD_KEY, str(lead_ms))
+            self._clock_lead_ms = lead_ms
 
     def _record_boot_time(self) -> int:
         """Save and return this daemon's start time, which is always later than the previous start time.

@@ -3,6 +3,9 @@
 A member's clock is stored as its offset from the local *monotonic* clock. The comparison therefore stays valid between
 heartbeats and during a partition, and a jump of the local system time is detected immediately. The transit time of a
 message can only make a member's clock seem slower than it is, which delays a schedule but never advances it.
+
+Readings do not survive a restart, so a daemon stores how far its clock was ahead and uses that lead until it has a new
+reading. It never stores a lag, which would start runs early if the clock was corrected in the meantime.
 """
 
 from collections.abc import Callable
@@ -37,6 +40,16 @@ class MemberClocks:
         self._readings: dict[PeerId, _Reading] = {}
         self._least_ms, self._greatest_ms = inf, -inf
         """Bounds on all origins. While the clocks agree, they avoid a scan of the members."""
+        self._stored_lead_ms, self._stored_until = 0, -inf
+
+    def restore_lead(self, lead_ms: int, now: float) -> None:
+        """Assume that the local clock is still as far ahead as before the restart."""
+        self._stored_lead_ms, self._stored_until = lead_ms, now + READING_AGE_S_MAX
+
+    @property
+    def has_stored_lead(self) -> bool:
+        """Whether the lead from before the restart was still in use at the last `compute_lead_ms`."""
+        return bool(self._stored_lead_ms)
 
     def record(self, peer: PeerId, time_ms: int, now: float) -> None:
         """Record that a member's system time was `time_ms` at the monotonic time `now`."""
@@ -64,6 +77,10 @@ class MemberClocks:
 
         The median includes the local clock. With an even number of clocks, it is the earlier of the two in the middle.
         """
+        if self._stored_lead_ms:
+            if now < self._stored_until and not any(map(is_trusted, self._readings)):
+                return self._stored_lead_ms
+            self._stored_lead_ms = 0
         own_ms = wall_ms - round(1000 * now)
         if max(own_ms - self._least_ms, self._greatest_ms - own_ms) <= SKEW_TOLERANCE_MS:
             return 0

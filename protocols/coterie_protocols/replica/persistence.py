@@ -14,6 +14,8 @@ from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.group_keys import GroupKeys
 from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
+from coterie_protocols.stimuli import Instant
 from coterie_protocols.sync.peer_exchange import PeerExchange
 
 
@@ -39,6 +41,7 @@ class Persistence:
     _group_keys: GroupKeys
     _peer_exchange: PeerExchange
     _promises: Promises
+    _starter: WorkflowStarter
 
     def export_derived_state(self) -> DerivedState:
         """Return everything derived from the events so far, for `Replica.load` after a restart of the same code."""
@@ -63,6 +66,14 @@ class Persistence:
     def restore_promises(self, stored: bytes) -> None:
         """Restore the content of the last `SavePromises` effect."""
         self._promises.restore(stored)
+
+    def export_clock_lead_ms(self, now: Instant) -> int:
+        """Return how far the system clock is ahead of the members' time, or 0 if it is not."""
+        return max(0, self._starter.compute_lead_ms(now))
+
+    def restore_clock_lead(self, lead_ms: int, now: Instant) -> None:
+        """Restore the last result of `export_clock_lead_ms`."""
+        self._starter.presence.clocks.restore_lead(lead_ms, now.monotonic)
 
     @property
     def last_in_sync(self) -> dict[PeerId, int]:

@@ -296,6 +296,7 @@ class Replica:
             self.group_keys,
             self.peer_exchange,
             self._finalizer.promises,
+            self.starter,
         )
 
     def load(

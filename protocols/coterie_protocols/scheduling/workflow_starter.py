@@ -145,6 +145,8 @@ class WorkflowStarter:
     """The workflows that have a `workflow_run` trigger."""
     _lags_ms: Mapping[PeerId, int] = field(default_factory=dict[PeerId, int])
     """How far the members with slow clocks are behind, possibly including this peer."""
+    _assumed_lead_ms: int = 0
+    """The lead from before a restart, while the schedules are based on it."""
     _evaluated_for: Mapping[str, Registration] | None = None
     _evaluated_ms: int = 0
     _next_ms: float = _NEVER
@@ -154,7 +156,10 @@ class WorkflowStarter:
         system_ms, now = now.wall_ms, self._correct_time(now)
         if self._listeners and self._update_lags(system_ms, now):
             changed = [run.id for run in self.state.runs]
-        if now.wall_ms < self._evaluated_ms - SKEW_TOLERANCE_MS:
+        lead_ms = system_ms - now.wall_ms
+        was_corrected = self._assumed_lead_ms > max(lead_ms, 0) + SKEW_TOLERANCE_MS
+        self._assumed_lead_ms = lead_ms if self.presence.clocks.has_stored_lead else 0
+        if was_corrected or now.wall_ms < self._evaluated_ms - SKEW_TOLERANCE_MS:
             self._reset_schedules()
         changed = sorted(changed)  # the order of a set differs between processes
         self._evaluate_schedules(now)
@@ -216,18 +221,23 @@ class WorkflowStarter:
         return min(times, default=_NEVER)
 
     def _correct_time(self, now: Instant) -> Instant:
-        """Return `now` with the members' time, if the local clock disagrees with theirs.
+        """Return `now` with the members' time, if the local clock disagrees with theirs."""
+        lead_ms = self.compute_lead_ms(now) if self.state.registrations else 0
+        return replace(now, wall_ms=now.wall_ms - lead_ms) if lead_ms else now
+
+    def compute_lead_ms(self, now: Instant) -> int:
+        """Return how far the local clock is ahead of the members' time.
 
         Observers have no influence. Workers can only delay the time, because advancing it would let them start runs.
         """
-        if not self.state.registrations:
-            return now
+        if len(self.state.members) == 1:
+            return 0
         has_role = self.state.authority.has_role
         compute_lead_ms = partial(self.presence.clocks.compute_lead_ms, now.wall_ms, now.monotonic)
         lead_ms = compute_lead_ms(lambda peer: has_role(peer, "submit") or has_role(peer, "work"))
         if lead_ms < 0:
             lead_ms = max(lead_ms, min(0, compute_lead_ms(lambda peer: has_role(peer, "submit"))))
-        return replace(now, wall_ms=now.wall_ms - lead_ms) if lead_ms else now
+        return lead_ms
 
     def _update_lags(self, system_ms: int, now: Instant) -> bool:
         """Return whether another slow clock has become known, so that activities may be newer than they seemed."""
@@ -328,6 +338,7 @@ class WorkflowStarter:
         """Evaluate the schedules as after a restart, because all that was derived from the previous time is suspect."""
         self.due = {key: due for key, due in self.due.items() if due.start.event != SCHEDULE}
         self._due_times, self._cursors, self._dismissed = {}, {}, BoundedCache(DISMISSED_MAX)
+        self._evaluated_for = None
 
     def _evaluate_schedules(self, now: Instant) -> None:
         registrations = self.state.registrations

@@ -458,3 +458,12 @@ def test_a_backlog_of_activities_costs_each_other_stimulus_nothing(monkeypatch: 
         stage.handle(TriggerFilteredOut(start.trigger_key))
     assert not stage.replica.starter.due
     assert len(checks) <= 4 * backlog
+
+
+def test_stored_lead_counts_until_a_trusted_reading_or_for_a_day() -> None:
+    clocks, lead_ms = MemberClocks(), 3 * 3_600_000
+    clocks.restore_lead(lead_ms, 0.0)
+    clocks.record(key(2).peer_id, T0, 0.0)
+    assert [clocks.compute_lead_ms(T0, 0.0, lambda _, it=it: it) for it in (False, True, False)] == [lead_ms, 0, 0]
+    clocks.restore_lead(lead_ms, 0.0)
+    assert clocks.compute_lead_ms(T0, READING_AGE_S_MAX, lambda _: False) == 0
