@@ -63,7 +63,8 @@ class PullRequestSync:
         items = await list_pull_requests(
             self.api, name, lambda item: newest is not None and int(item["number"]) > newest
         )
-        recorder.is_incomplete |= items is None and await self.workflows.subscription.offers_pull_requests()
+        if items is None and await self.workflows.subscription.offers_pull_requests():
+            recorder.note_missing_list("pull requests", has_refs=bool(self.refs))
         if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
             return
         listed = self.listed = {int(item["number"]): item for item in items or ()}

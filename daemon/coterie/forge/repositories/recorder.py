@@ -21,6 +21,7 @@ from coterie.forge.repositories.cursors import CursorSnapshot, CursorStore, Shar
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import SYNCED_KEY, Transition
+from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.chains import OutdatedTransition
 
 FORGE_LAG_S: Final = 3.0
@@ -101,6 +102,18 @@ class ChangeRecorder:
         is_deleted = self._memory.absences.record(key, self.read_at)
         self.is_incomplete |= not is_deleted
         return is_deleted
+
+    def note_missing_list(self, name: str, *, has_refs: bool) -> None:
+        """Record a 404 for a list that the repository offers, and raise UserError if that lasts.
+
+        Gitea hides the lists of an empty repository, which is not a problem.
+        """
+        self.is_incomplete = True
+        if has_refs and self._memory.absences.record(f"list of {name}", self.read_at):
+            raise UserError(
+                f"the forge responds with 404 for the list of {name}, so they start no runs",
+                "check that the credential may read them, and any proxy in front of the forge",
+            )
 
     def note_withdrawal(self, subject: str, run_id: str) -> None:
         """Count the withdrawal of a subject's run as its last change.

@@ -41,7 +41,8 @@ async def sync_releases(
         return newest is not None and int(release["id"]) > newest
 
     items = await list_releases(api, workflows.repository.full_name, lambda page: is_new(page[-1]))
-    recorder.is_incomplete |= items is None and await workflows.subscription.offers_releases()
+    if items is None and await workflows.subscription.offers_releases():
+        recorder.note_missing_list("releases", has_refs=bool(refs))
     if items is None and (NEWEST_KEY in cursors or any(ref.startswith(TAG) for ref in refs)):
         return  # only a repository without tags certainly has no releases
     items = items or []
