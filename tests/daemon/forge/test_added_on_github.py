@@ -22,6 +22,7 @@ from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.repositories import job_pushes, pull_requests
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
+from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -450,6 +451,41 @@ async def test_a_404_for_the_lists_repeats_nothing_and_loses_no_new_pull_request
         assert [(plan.payload["action"], plan.payload["number"]) for plan in harness.list_plans()] == [("opened", 2)]
 
 
+@pytest.mark.parametrize(
+    ("path", "name", "is_offered"),
+    [("pulls", "pull requests", True), ("releases", "releases", True), ("pulls", "pull requests", False)],
+)
+async def test_a_lasting_404_for_one_list_is_reported(
+    harness: RepositoryHarness,
+    github: FakeForge,
+    monkeypatch: pytest.MonkeyPatch,
+    path: str,
+    name: str,
+    is_offered: bool,
+) -> None:
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    github.state.repos["acme/app"].has_pull_requests, get = is_offered, GitHubApi.get
+
+    async def lose_list(api: GitHubApi, requested: str, params=None):
+        return await get(api, requested.replace(f"/app/{path}", f"/gone/{path}"), params)
+
+    def is_reported() -> list[bool]:
+        [view] = harness.service.list_repositories()
+        texts = view.problem, "".join(find_outages(harness.peer).values())
+        return [f"404 for the list of {name}" in text for text in texts]
+
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    with monkeypatch.context() as patch:
+        patch.setattr(GitHubApi, "get", lose_list)
+        await harness.poll()
+        assert is_reported() == [False, False]
+        for _ in range(ABSENT_ANSWERS_MIN):
+            await harness.poll()
+        assert is_reported() == [is_offered, is_offered]
+    await harness.poll()
+    assert is_reported() == [False, False]
+
+
 async def test_pull_requests_that_are_opened_and_closed_between_polls_may_fill_several_pages(
     harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -656,7 +692,7 @@ async def test_comments_on_old_pull_requests_do_not_hide_a_new_closed_one(
     assert {plan.payload["number"] for plan in harness.list_plans()} == {2}
 
 
-async def test_a_workflow_run_has_the_id_of_the_owner(harness: RepositoryHarness, github: FakeForge) -> None:
+async def test_a_workflow_run_knows_its_owner_and_commit(harness: RepositoryHarness, github: FakeForge) -> None:
     follower = f"on: {{workflow_run: {{workflows: [CI], types: [requested]}}}}\n{JOBS}"
     github.state.push("acme/app", {CI: f"name: CI\non: push\n{JOBS}", f"{WORKFLOWS_DIR}/after.yml": follower})
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
@@ -667,3 +703,6 @@ async def test_a_workflow_run_has_the_id_of_the_owner(harness: RepositoryHarness
     owner_id = plans["push"].payload["repository"]["owner"]["id"]
     assert plans["workflow_run"].git.repository_owner_id == str(owner_id)
     assert plans["workflow_run"].payload["repository"]["owner"]["id"] == owner_id
+    subject = plans["push"].payload["head_commit"]["message"].partition("\n")[0]
+    assert subject
+    assert plans["workflow_run"].git.title == subject  # the `head_commit.message` for its own followers

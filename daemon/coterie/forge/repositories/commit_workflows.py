@@ -15,7 +15,7 @@ import trio
 
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.reuse import prefer_providers
-from coterie.cluster.runs.submission import get_next_run_number
+from coterie.cluster.runs.submission import TITLE_CHARS_MAX, get_next_run_number
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.check_names import read_workflow_name
@@ -261,8 +261,10 @@ class CommitWorkflows:
         Return the registered names, and the errors by path. Raise ApiError if the forge fails, and one of
         TRANSIENT_ERRORS on another temporary failure.
         """
-        author = get_string_at(await read_commit(self.git, commit), "author", "name")
-        event = RepositoryEvent("", "", self.subscription.default_ref, commit, author, {})
+        described = await read_commit(self.git, commit)
+        author = get_string_at(described, "author", "name")
+        title = get_string_at(described, "message").partition("\n")[0][:TITLE_CHARS_MAX]
+        event = RepositoryEvent("", "", self.subscription.default_ref, commit, author, {}, title=title)
         registry, is_shared = self.starter.registry, self.repository.is_shared
         files, names, errors = await self.read_files(commit), set[str](), dict[str, str]()
         owner_id = ""
