@@ -477,7 +477,10 @@ def test_a_poller_tries_again_soon_if_every_member_has_failed() -> None:
 
 def test_a_duplicate_is_listed_as_the_run_that_counts() -> None:
     async def scene(world: World) -> None:
-        await _send_webhooks_to_all(world)
+        isolate(world, world.find_leader(), 70)
+        world.forge.push()
+        await trio.sleep(70)
+        await world.settle()
         runs = world.swarm.machines["a"].replica.runs
         counted = [run for run in runs.all if not run.invalidation]
         duplicate = next(run for run in runs.all if run.invalidation)
