@@ -190,11 +190,12 @@ def test_all_members_ignore_a_voucher_that_has_lost_its_role() -> None:
         return run
 
     async def run_scene(_: World) -> None:
-        await founder.peer.set_roles(voucher.peer_id, frozenset({"submit", "work", "vouch"}))
+        # Without `work`, because a member that runs the job can stop it and have that result sealed.
+        await founder.peer.set_roles(voucher.peer_id, frozenset({"submit", "vouch"}))
         await world.daemons["a"].people.cancel(bob, before := await dispatch("before"))
         after, now = await dispatch("after"), swarm.medium.now()
         swarm.medium.weather.cuts.append(Partition(frozenset({"a"}), frozenset({"founder", "b"}), now, now + 4))
-        await founder.peer.set_roles(voucher.peer_id, frozenset({"submit", "work"}))
+        await founder.peer.set_roles(voucher.peer_id, frozenset({"submit"}))
         await world.daemons["a"].people.cancel(bob, after)
         await trio.sleep(10)
         await swarm.wait_for_quiescence()
