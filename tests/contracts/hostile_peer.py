@@ -73,6 +73,13 @@ def register_protocol(host: "BasicHost", protocol: str, handler: Callable[["INet
     host.get_network().set_stream_handler(host._swarm_stream_handler)  # py-libp2p's default handler
 
 
+async def write_raw_frames(connection: SwarmConn, data: bytes) -> None:
+    """Write `data` below the muxer. Its lock is needed because the muxer sends pings of its own."""
+    muxed = cast(Any, connection.muxed_conn)
+    async with muxed._write_lock:
+        await muxed.secured_conn.write(data)
+
+
 async def write_and_drain(stream: "INetStream", data: bytes) -> None:
     """Write `data`, half-close the stream and read until EOF, ignoring all errors."""
     with trio.move_on_after(TIMEOUT_S), suppress(Exception):

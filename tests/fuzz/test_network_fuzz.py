@@ -21,7 +21,7 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.relay.circuit_v2.pb import circuit_pb2, dcutr_pb2
 from libp2p.utils import encode_varint_prefixed
 
-from contracts.hostile_peer import HostilePeer, open_hostile_peer
+from contracts.hostile_peer import HostilePeer, open_hostile_peer, write_raw_frames
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from coterie.network.addresses import Multiaddr
 from coterie.network.bitswap.messages import PROTOCOL as BITSWAP_PROTOCOL
@@ -177,13 +177,12 @@ def generate_input(rng: random.Random, protocol: str, authors: list[bytes]) -> b
 async def send_random_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Libp2pNode) -> None:
     """Send yamux headers with random types and flags on a new connection."""
     connection = await hostile.dial(victim)
-    session: Any = cast(Any, connection.muxed_conn).secured_conn
     with suppress(IOException):
         for _ in range(20):
             length = rng.choice((0, 1, 100, 70_000, 2**32 - 1))
             kind, flags, stream = rng.randrange(5), rng.randrange(16), rng.choice((0, 1, 2, 3, 2**32 - 1))
             header = struct.pack("!BBHII", rng.choice((0, 0, 0, 1)), kind, flags, stream, length)
-            await session.write(header + bytes(min(length, 100) if kind == 0 else 0))
+            await write_raw_frames(connection, header + bytes(min(length, 100) if kind == 0 else 0))
     get_transport(connection.muxed_conn).abort()
 
 

@@ -10,6 +10,7 @@ import struct
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Any, Final, cast
@@ -25,7 +26,7 @@ from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.utils import encode_varint_prefixed
 
-from contracts.hostile_peer import open_hostile_peer
+from contracts.hostile_peer import open_hostile_peer, write_raw_frames
 from coterie.app.log import configure_log
 from coterie.network.addresses import Multiaddr, split_multiaddr
 from coterie.network.transport.connection import get_transport
@@ -112,7 +113,7 @@ async def flood_connections(peer: str, address: Multiaddr, flood: Flood) -> None
                 muxed = cast(Any, connection.muxed_conn)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(_cancel_when, muxed.event_closed, nursery.cancel_scope)
-                    await flood(muxed.secured_conn.write, random.Random(number))
+                    await flood(partial(write_raw_frames, connection), random.Random(number))
                 get_transport(muxed).abort()
 
 

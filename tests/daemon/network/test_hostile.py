@@ -18,7 +18,7 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.stream_muxer.yamux import yamux
 from libp2p.utils import encode_varint_prefixed
 
-from contracts.hostile_peer import HostilePeer, open_hostile_peer
+from contracts.hostile_peer import HostilePeer, open_hostile_peer, write_raw_frames
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, fetch_all, poll_until
 from coterie.network.addresses import Multiaddr
@@ -192,7 +192,7 @@ async def test_flow_control_violation_closes_the_connection(harness: Harness, mo
             if muxed.event_shutting_down.is_set():
                 break
             with suppress(IOException):
-                await muxed.secured_conn.write(header + bytes(60_000))
+                await write_raw_frames(connection, header + bytes(60_000))
         await muxed.event_closed.wait()
     harness.victim.delivery_enabled.set()
     await harness.assert_still_works()
