@@ -91,7 +91,9 @@ async def settle(swarm: Swarm) -> None:
     check_final_state(swarm)
 
 
-@pytest.mark.parametrize("seed", [113, 216, 700911, 921078, *mark_nightly([*range(200, 216), *range(217, 400)])])
+@pytest.mark.parametrize(
+    "seed", [113, 216, 700911, 921078, 923165, *mark_nightly([*range(200, 216), *range(217, 400)])]
+)
 def test_random_deployments_keep_all_guarantees(seed: int) -> None:
     assert simulate_deployments(seed).checkers.finality.final
 

@@ -324,6 +324,7 @@ def _parse_done(fields: Fields) -> Done:
         caches=fields.items("caches", CACHES_MAX, _parse_cache),
         steps=blob_cid_from_text_untrusted(fields.raw("steps")) if fields.has("steps") else None,
         inputs=inputs if isinstance(inputs := fields.raw("inputs"), str) else "",
+        without_needs=fields.raw("without_needs") is True,
         after_cancel=fields.raw("after_cancel") is True,
         reuse=parse_reuse_untrusted(fields.raw("reuse")),
         person=parse_person_untrusted(fields),

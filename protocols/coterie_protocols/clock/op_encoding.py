@@ -342,6 +342,7 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         **({"caches": caches} if caches else {}),
         **({"steps": op.steps} if op.steps else {}),
         **({"inputs": op.inputs} if op.inputs else {}),
+        **({"without_needs": True} if op.without_needs else {}),
         **({"after_cancel": True} if op.after_cancel else {}),
         **({"reuse": reuse_to_value(op.reuse)} if op.reuse else {}),
         **person_to_fields(op.person),

@@ -236,6 +236,8 @@ class Done:
     caches: tuple[Cache, ...] = ()
     steps: Cid | None = None
     inputs: str = ""
+    without_needs: bool = False
+    """Set if a task of an expansion started without needs. An empty `inputs` can also mean that it never started."""
     after_cancel: bool = False
     reuse: ReuseRecord | None = None
     person: Person | None = None

@@ -49,7 +49,7 @@ from coterie_protocols.scheduling.claim_acks import AwaitedAcks
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord
-from coterie_protocols.scheduling.task_inputs import InputHasher
+from coterie_protocols.scheduling.task_inputs import UNCHECKED, StartInputs, describe_inputs
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers, is_singleton_task
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
@@ -71,8 +71,7 @@ class HeldClaim:
     """The worker that the task is assigned to. None for a job, which occupies a slot instead."""
     is_protected: bool = False
     """Whether the task runs only under a lease from a quorum, which requires a grant (see `lease_renewal`)."""
-    inputs: str = ""
-    """The hash of the inputs with which the task started."""
+    inputs: StartInputs = UNCHECKED
     is_killed: bool = False
 
     def build_release(self, *, unstarted: bool = False) -> Release:
@@ -201,7 +200,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                     held.reason = "a cancelled job that this job needs is still stopping"
                     ops.append(held.build_release())
                 elif not held.is_protected or held.lease_until > now:
-                    held.start_at, held.inputs = None, self._hash_inputs(held)
+                    held.start_at, held.inputs = None, self._describe_inputs(held)
                     if held.worker is not None:
                         self._candidates.workers.mark_working(held.worker)
                     effects.append(self._build_start_effect(held))
@@ -211,13 +210,9 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         run = self._state.run(held.key[0])
         return run is None or run.has_settled_needs(held.key[1], self._state.authority)
 
-    def _hash_inputs(self, held: HeldClaim) -> str:
+    def _describe_inputs(self, held: HeldClaim) -> StartInputs:
         run = self._state.run(held.key[0])
-        return (
-            ""
-            if run is None or run.sequence is None
-            else InputHasher(run, self._state.authority).hash_inputs(held.key[1])
-        )
+        return UNCHECKED if run is None else describe_inputs(run, held.key[1], self._state.authority)
 
     def _is_for_worker(self, held: HeldClaim) -> bool:
         run = self._state.run(held.key[0])

@@ -1,11 +1,14 @@
 """Keeps the record of a run consistent: each task's recorded inputs must be the recorded results of its needs.
 
 A result that arrives late can replace one that other tasks have already consumed. Each `done` therefore carries a hash
-of its task's inputs, and a result whose hash no longer matches is discarded before the run is sealed.
+of its task's inputs, and a result whose hash no longer matches is discarded before the run is sealed. A late expansion
+can also give needs to a task that ran without any, and therefore has no hash. Its `done` says so in `without_needs`,
+because release 0.3.0 would discard it for any hash.
 """
 
 import hashlib
 from collections.abc import Collection, Iterator
+from dataclasses import dataclass
 from typing import Final
 
 from coterie_protocols.clock.decisions import Discard
@@ -14,6 +17,18 @@ from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.run import Run
 
 INPUTS_HASH_BYTES: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class StartInputs:
+    """What a `done` records about the inputs of its attempt."""
+
+    digest: str = ""
+    without_needs: bool = False
+
+
+UNCHECKED: Final = StartInputs()
+"""For a result that no change of its inputs can outdate, such as one that a rerun carries over."""
 
 
 class InputHasher:
@@ -62,13 +77,21 @@ class InputHasher:
         return [view.done.op.inputs, [[artifact.name, artifact.blob] for artifact in view.done.op.artifacts]]
 
 
+def describe_inputs(run: Run, task: str, authority: Authority) -> StartInputs:
+    """Return the inputs of an attempt that starts now."""
+    if run.sequence is None:
+        return UNCHECKED
+    digest = InputHasher(run, authority).hash_inputs(task)
+    return StartInputs(digest, without_needs=not digest and task in run.replaced_tasks)
+
+
 def find_stale_results(run: Run, tasks: Collection[str], authority: Authority) -> list[Discard]:
     """Return the discards for those of `tasks`, and of the deferred tasks that they replace, whose inputs changed."""
     hasher, discards = InputHasher(run, authority), dict[str, Discard]()
     for task in tasks:
         for source in iterate_with_placeholders(run, task):
             done = run.get_task_state(source, authority).done
-            if done is None or not done.op.inputs or run.is_decided(source, authority):
+            if done is None or not (done.op.inputs or done.op.without_needs) or run.is_decided(source, authority):
                 continue
             if _shares_needs(run, task, source) and done.op.inputs != hasher.hash_inputs(task):
                 discards[source] = Discard(run.id, source, done.op.claim)

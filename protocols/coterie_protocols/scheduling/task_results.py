@@ -21,6 +21,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord
+from coterie_protocols.scheduling.task_inputs import UNCHECKED, StartInputs
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.stimuli import TaskResult
 
@@ -52,7 +53,7 @@ def build_kill_failure(
 
 
 def build_result_ops(
-    claim: ClaimRecord, result: TaskResult, inputs: str = "", *, after_cancel: bool = False
+    claim: ClaimRecord, result: TaskResult, inputs: StartInputs = UNCHECKED, *, after_cancel: bool = False
 ) -> list[Op]:
     """Return the ops that record the result of an attempt.
 
@@ -64,7 +65,7 @@ def build_result_ops(
     expand = Expand(op.run, op.task, op.attempt, claim.cid, result.combinations)
     if problem := find_op_error(expand):
         reason = f"cannot record its {len(result.combinations)} jobs: {problem}; submit the run with --placement run"
-        return [_build_done(claim, TaskResult("failure", log=result.log, reason=reason))]
+        return [_build_done(claim, TaskResult("failure", log=result.log, reason=reason), inputs)]
     return [expand, _build_done(claim, result, inputs)]
 
 
@@ -88,7 +89,7 @@ def abandon_claim(
     return [Release(claim.op.run, claim.op.task, claim.op.attempt, claim.cid, reason)]
 
 
-def _build_done(claim: ClaimRecord, result: TaskResult, inputs: str = "") -> Done:
+def _build_done(claim: ClaimRecord, result: TaskResult, inputs: StartInputs) -> Done:
     return Done(
         run=claim.op.run,
         task=claim.op.task,
@@ -104,7 +105,8 @@ def _build_done(claim: ClaimRecord, result: TaskResult, inputs: str = "") -> Don
         artifacts=result.artifacts,
         caches=result.caches,
         steps=result.steps,
-        inputs=inputs,
+        inputs=inputs.digest,
+        without_needs=inputs.without_needs,
         reuse=result.reuse,
         person=result.person,
     )
