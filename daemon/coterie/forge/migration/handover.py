@@ -108,7 +108,7 @@ class Handover:
         await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, "yes"))
         await self._switch_modes()
         # A poller with the old modes records events without their runs, and no other poller would repeat those.
-        await self._wait_for_pollers("the move has not finished, because {} may skip the events of its workflows")
+        await self._wait_for_pollers("the move has not finished", risk="skip the events of its workflows")
         after = await self._fetch_refs()
         started = await CatchUp(state.workflows, actions, recorded_refs, self.files).start_moved_runs()
         await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, ""))
@@ -259,7 +259,7 @@ class Handover:
         await write_modes(self._peer, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         if set(self.files) & set(state.list_touched()):  # the end of shadow runs starts nothing on the forge
-            await self._wait_for_pollers("the workflows run nowhere at the moment, because {} may still start them")
+            await self._wait_for_pollers("the workflows run nowhere at the moment", risk="still start them")
         await cancel_waiting_runs(self._peer, self.waiting)  # an approval would deploy them after the forge's runs
         await self._reset_schedules()  # a scheduled time may have passed
         if self._revokes_write():
@@ -310,8 +310,8 @@ class Handover:
                 f"start or remove that machine, and {_AGAIN}",
             )
 
-    async def _wait_for_pollers(self, problem: str) -> None:
-        """Raise TryLater with the `problem`, formatted with their names, if some have not acknowledged the modes."""
+    async def _wait_for_pollers(self, problem: str, *, risk: str) -> None:
+        """Raise TryLater if some have not acknowledged the modes. `risk` is what such a poller may do."""
         peer, repository = self._peer, self.state.repository
         await acknowledge_modes(peer, repository.id)
 
@@ -322,7 +322,9 @@ class Handover:
             while list_waiting():
                 await changes.wait()
         if waiting := list_waiting():
-            raise TryLater(problem.format(", ".join(waiting)), f"start or remove that machine, and {_AGAIN}")
+            raise TryLater(
+                f"{problem}, because {', '.join(waiting)} may {risk}", f"start or remove that machine, and {_AGAIN}"
+            )
 
     def _get_former_app(self, check: RequiredCheck) -> int:
         """Return the App to which a check was bound, unless that is the coterie's own, which no longer provides it."""

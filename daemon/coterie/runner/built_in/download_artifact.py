@@ -229,9 +229,8 @@ def select_names(names: Iterable[str], pattern: str) -> list[str]:
     until_s = time.thread_time() + MATCH_S_MAX
 
     def matches(expression: str, name: str) -> bool:
-        if (remaining_s := until_s - time.thread_time()) <= 0 or estimate_expanded_chars(
-            expression
-        ) > EXPANDED_CHARS_MAX:
+        remaining_s = until_s - time.thread_time()
+        if remaining_s <= 0 or estimate_expanded_chars(expression) > EXPANDED_CHARS_MAX:
             raise TimeoutError
         return regex.fullmatch(expression, name, timeout=remaining_s) is not None
 
