@@ -1,15 +1,16 @@
 """Small histories with removals and role changes, and their results."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import get_args
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import RecoveryKey, Remove, Role, SetRoles, SetSuccessor
+from coterie_protocols.clock.ops import MS_MAX, Certificate, RecoveryKey, Remove, Role, SetRoles, SetSuccessor
 from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 from protocols.histories import Observer
 
 FOUNDER, ANNA, BEN, CARL, DORA = 1, 2, 3, 4, 5
-PAPER, THIEF = 800, 7
+PAPER, THIEF, SECOND = 800, 7, 20
 
 
 def build_removal_vectors() -> dict[str, object]:
@@ -106,6 +107,9 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     yield "an admin may lose that, and get it back; a worker may become one by an elder's word", pen
 
     yield "a member that becomes an admin invites by a second key, which is none by itself", build_promotion_history()
+    yield "an ordinary invitation in a role op makes no secondary key", build_false_promotion_history()
+    yield "a key with an ordinary entry is no secondary key", build_mixed_entry_history()
+    yield "the invitees of a secondary key whose owner has no rank are no members", build_unranked_history()
 
     pen = build_coterie()
     pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
@@ -150,17 +154,53 @@ def build_recovery_history() -> EventBuilder:
 
 def build_promotion_history() -> EventBuilder:
     """Build a history in which Anna promotes Carl, and Ben tries to promote Dora, who outranks him."""
-    pen, second = build_coterie(), 20
+    pen = build_coterie()
     pen.join_with(DORA, pen.certificate(930, ("work",), expires_ms=9_000), 930)
     for admin, member in ((ANNA, CARL), (BEN, DORA)):
-        last, paper = pen.entries[member], pen.certificate(member, ("admin",), issuer=admin)
-        op = SetRoles(key(member).peer_id, ("admin",), last.header.seq, last.cid, certificate=paper)
-        pen.write(admin, op, parents=[last, *pen.heads()[:7]])
-        pen.join_with(second + member, paper, member, parents=[pen.entries[admin]])
-        pen.join(30 + member, issuer=second + member)
-    pen.write(second + CARL, submit())
+        promote(pen, admin, member)
+        pen.join(30 + member, issuer=SECOND + member)
+    pen.write(SECOND + CARL, submit())
     pen.remove(ANNA, CARL, keep=[30 + CARL])
-    pen.join(40, issuer=second + CARL)
+    pen.join(40, issuer=SECOND + CARL)
+    return pen
+
+
+def promote(pen: EventBuilder, admin: int, member: int) -> Certificate:
+    """Write a promotion and the entry of the secondary key, and return its certificate. `member` may not exist."""
+    last, paper = pen.entries.get(member), pen.certificate(member, ("admin",), issuer=admin, expires_ms=MS_MAX)
+    position = (last.header.seq, last.cid) if last else (0, None)
+    op = SetRoles(key(member).peer_id, ("admin",), *position, certificate=paper)
+    pen.write(admin, op, parents=[last, *pen.heads()[:7]] if last else None)
+    pen.join_with(SECOND + member, paper, member, parents=[pen.entries[admin]])
+    return paper
+
+
+def build_false_promotion_history() -> EventBuilder:
+    """Build a history in which the worker Carl puts Anna's invitation and Ben's signature into `role` ops."""
+    pen = build_coterie()
+    of_anna, of_ben = (pen.entries[member].ops[0].certificate for member in (ANNA, BEN))
+    for paper in (of_anna, replace(of_ben, invite=key(CARL).peer_id, roles=("admin",), expires_ms=MS_MAX)):
+        pen.write(CARL, SetRoles(paper.invite, ("admin",), 0, None, certificate=paper))
+    return pen
+
+
+def build_mixed_entry_history() -> EventBuilder:
+    """Build a history in which the founder and the demoted Carl join with the certificate of Carl's secondary key."""
+    pen = build_coterie()
+    paper = promote(pen, ANNA, CARL)
+    pen.set_roles(ANNA, CARL, "work", after=[pen.last[key(ANNA).peer_id]])
+    for member in (CARL, FOUNDER):
+        pen.join_with(member, paper, CARL, parents=[pen.entries[ANNA]])
+    return pen
+
+
+def build_unranked_history() -> EventBuilder:
+    """Build a history in which Ben promotes a non-member, whose secondary key invites Dora, who invites Anna again."""
+    pen = build_coterie()
+    promote(pen, BEN, THIEF)
+    pen.join(DORA, "admin", issuer=SECOND + THIEF)
+    pen.remove(FOUNDER, BEN)
+    pen.join(ANNA, "admin", issuer=DORA)
     return pen
 
 

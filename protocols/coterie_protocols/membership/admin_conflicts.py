@@ -198,7 +198,8 @@ class _AdminEvaluator:
                     return revocation
             if issuer in self._admins:
                 return None
-            if issuer in self._evaluated or (issuer != op.certificate.issuer and not self._is_promoted(issuer)):
+            may_become_admin = issuer in self._ranking and issuer not in self._evaluated
+            if not may_become_admin or (issuer != op.certificate.issuer and not self._is_promoted(issuer)):
                 return self._revoked_joins.get(issuer) or AdminAction(header, Remove(header.author, 0, None))
             header, op = self._ranking[issuer]
         return None

@@ -24,7 +24,7 @@ from coterie_protocols.membership.entries import (
 from coterie_protocols.membership.entries import Member as Member
 from coterie_protocols.membership.entries import build_rules_op as build_rules_op
 from coterie_protocols.membership.entries import extract_authority_ops as extract_authority_ops
-from coterie_protocols.membership.ranking import find_secondary_keys, rank_peers
+from coterie_protocols.membership.ranking import find_mixed_entries, find_secondary_keys, rank_peers
 from coterie_protocols.membership.role_history import LogOrder, RoleHistory, UnforkedLogOrder
 
 REVOKED_INVITATION_REASON: Final = "its invitation had been revoked"
@@ -160,6 +160,8 @@ def resolve_authority(ops: Iterable[AuthorityOp], logs: LogOrder | None = None) 
         return Authority(resolve_legacy_members(ordered))
     admissions = resolve_admissions(ordered, rules)
     admin_ops = [(header, op) for header, op in ordered if isinstance(op, AdminOp)]
+    if void := find_mixed_entries(admissions.entries, admin_ops):
+        admissions = resolve_admissions([(header, op) for header, op in ordered if header.cid not in void], rules)
     owners = find_secondary_keys(admissions.entries, admin_ops)
     recovery = [(header, op) for header, op in ordered if isinstance(op, RecoveryKey)]
     histories = resolve_role_histories(admissions.entries, owners, admin_ops, logs or UnforkedLogOrder(), recovery)
@@ -183,19 +185,18 @@ def _build_authority(
     rules_from: int,
     recovery_keys: frozenset[PeerId],
 ) -> Authority:
+    ranking = rank_peers(admissions.entries, owners)  # no removal would apply to a peer without a rank
     members = {
         peer: replace(member, roles=histories[peer].get_current_roles()) if peer in histories else member
         for peer, member in admissions.members.items()
-        if peer not in owners and (peer not in histories or histories[peer].first_removal is None)
+        if peer in ranking and (peer not in histories or histories[peer].first_removal is None)
     }
     former = {
         peer: _build_former_member(admissions.members[peer], history)
         for peer, history in histories.items()
         if history.first_removal is not None
     }
-    return Authority(
-        members, rules_from, former, histories, owners, recovery_keys, rank_peers(admissions.entries, owners)
-    )
+    return Authority(members, rules_from, former, histories, owners, recovery_keys, ranking)
 
 
 def _build_former_member(member: Member, history: RoleHistory) -> FormerMember:

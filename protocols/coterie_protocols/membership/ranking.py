@@ -8,7 +8,8 @@ rank.
 from collections.abc import Mapping, Sequence
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import AdminOp, Genesis, Join, SetRoles
+from coterie_protocols.clock.ops import MS_MAX, AdminOp, Genesis, Join, SetRoles
+from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.entries import Entry, grants_admin
 
@@ -20,26 +21,47 @@ def find_secondary_keys(
     entries: Mapping[PeerId, Sequence[Entry]], admin_ops: Sequence[tuple[Header, AdminOp]]
 ) -> dict[PeerId, PeerId]:
     """Map each secondary key to its owner, a member that was promoted to admin with a certificate for that key."""
-    owners_by_signature = {
-        op.certificate.signature: op.member
+    owners = _find_entry_owners(entries, admin_ops)
+    return {peer: owners[own[0][0].cid] for peer, own in entries.items() if own[0][0].cid in owners}
+
+
+def find_mixed_entries(
+    entries: Mapping[PeerId, Sequence[Entry]], admin_ops: Sequence[tuple[Header, AdminOp]]
+) -> set[Cid]:
+    """Return the void entries that would make a key secondary although it is a member, or has another owner."""
+    owners = _find_entry_owners(entries, admin_ops)
+    mixed = (own for own in entries.values() if len({owners.get(header.cid) for header, _ in own}) > 1)
+    return {header.cid for own in mixed for header, _ in own if header.cid in owners}
+
+
+def _find_entry_owners(
+    entries: Mapping[PeerId, Sequence[Entry]], admin_ops: Sequence[tuple[Header, AdminOp]]
+) -> dict[Cid, PeerId]:
+    """Map the entries that use the certificate of a secondary key to that key's owner.
+
+    Roles are not known yet, so anyone may have written these ops. Only the certificate in the entry is verified, and
+    its expiry tells it from an ordinary invitation.
+    """
+    certificates = {
+        op.certificate
         for _, op in admin_ops
-        if isinstance(op, SetRoles) and op.certificate and op.certificate.invite == op.member
+        if isinstance(op, SetRoles)
+        and op.certificate
+        and (op.certificate.invite, op.certificate.expires_ms) == (op.member, MS_MAX)
     }
-    if not owners_by_signature:
-        return {}
-    joins = ((peer, op) for peer, peer_entries in entries.items() for _, op in peer_entries if isinstance(op, Join))
-    owners = {
-        peer: owners_by_signature[op.certificate.signature]
-        for peer, op in joins
-        if op.certificate.signature in owners_by_signature
+    return {
+        header.cid: op.certificate.invite
+        for own in (entries.values() if certificates else ())
+        for header, op in own
+        if isinstance(op, Join) and op.certificate in certificates
     }
-    return {peer: owner for peer, owner in owners.items() if owner not in owners}
 
 
 def rank_peers(entries: Mapping[PeerId, Sequence[Entry]], owners: Mapping[PeerId, PeerId]) -> dict[PeerId, Entry]:
     """Return all peers in order of rank, starting with the founder, each with the entry that determines its rank.
 
-    A shorter chain of invitations ranks before a longer one. Secondary keys (the keys of `owners`) have no rank.
+    A shorter chain of invitations ranks before a longer one. Secondary keys (the keys of `owners`) have no rank,
+    and neither do the peers whose chain does not lead to the founder.
     """
     entries_by_issuer: dict[PeerId, list[Entry]] = {}
     ranking: dict[PeerId, Entry] = {}

@@ -1,6 +1,7 @@
 // Section 6: member removals and role changes, and which of them are valid.
 
 import { inOrder, isUpTo } from './clock.js'
+import { INTEGER_MAX } from './fields.js'
 import { cidBytes } from './values.js'
 
 const FOUNDER = ['admin', 'observe', 'submit', 'work']
@@ -20,16 +21,21 @@ function recoveryKeysIn (clock) {
 
 /** Maps each secondary key to the member that owns it. */
 export function secondKeys (entries, acts) {
-  const ownersBySignature = new Map(acts.filter(({ op, member, certificate }) => op === 'role' && certificate?.invite === member)
-    .map(({ member, certificate }) => [certificate.signature.toString('hex'), member]))
-  const owned = new Map()
-  for (const [peer, own] of entries) {
-    for (const { ops: [{ certificate }] } of own) {
-      const owner = ownersBySignature.get(certificate?.signature.toString('hex'))
-      if (owner !== undefined) owned.set(peer, owner)
-    }
-  }
-  return new Map([...owned].filter(([, owner]) => !owned.has(owner)))
+  return new Map([...entries].map(([peer, [entry]]) => [peer, ownerOf(entry, acts)]).filter(([, owner]) => owner))
+}
+
+/** The CIDs of the entries that would make a key secondary although it is a member, or has another owner. */
+export function mixedEntries (entries, acts) {
+  return [...entries.values()].filter((own) => new Set(own.map((entry) => ownerOf(entry, acts))).size > 1)
+    .flatMap((own) => own.filter((entry) => ownerOf(entry, acts)).map(({ cid }) => cid))
+}
+
+/** The member whose secondary key an entry admits, if any. */
+function ownerOf ({ ops: [{ certificate: used }] }, acts) {
+  return used?.expires !== INTEGER_MAX
+    ? undefined
+    : acts.find(({ op, member, certificate }) => op === 'role' && member === used.invite &&
+      certificate?.signature.equals(used.signature) && Buffer.compare(certificate.signed, used.signed) === 0)?.member
 }
 
 /** The role history of each peer, empty if there are no admin ops; `entries` are the valid entry events, by author. */
@@ -129,6 +135,7 @@ function isKept (entry, all) {
   for (let event = entry; event.ops[0].op !== 'genesis';) {
     const { certificate } = event.ops[0]
     const issuer = all.owners.get(certificate.issuer) ?? certificate.issuer
+    if (!all.places.has(issuer)) return false
     const { removals, changes } = collectChanges(issuer, all)
     const ends = [...removals, ...findLatestChanges(changes).filter(({ roles }) => !roles.includes('admin'))]
     const name = Buffer.from(cidBytes(event.cid)).toString('hex', 4, 4 + CID_PREFIX_BYTES)
@@ -160,7 +167,7 @@ function isValidAct ({ member, last, seq, event }, clock) {
 }
 
 /** The peers in order of seniority, each with the entry event that determines its rank. */
-function placesOf (entries, owners) {
+export function placesOf (entries, owners) {
   const places = new Map()
   const guests = []
   const issuerOf = ({ ops: [{ certificate: { issuer } }] }) => owners.get(issuer) ?? issuer

@@ -1,6 +1,6 @@
 // Section 6: membership and roles.
 
-import { actsIn, secondKeys, computeRoleHistories } from './admins.js'
+import { actsIn, computeRoleHistories, mixedEntries, placesOf, secondKeys } from './admins.js'
 import { inOrder } from './clock.js'
 
 const FOUNDER = ['admin', 'observe', 'submit', 'work']
@@ -18,11 +18,13 @@ export class Membership {
       this.members = admitEarliestEntries(entries) // by peer ID: `{entry, roles}`
       return
     }
-    const entered = allInvited(entries, leftOut(entries, rules))
-    this.members = new Map([...entered].map(([peer, [entry]]) => [peer, { entry: entry.cid, roles: rolesOf(entered.get(peer)) }]))
     const acts = actsIn(clock)
+    const out = leftOut(entries, rules)
+    const entered = allInvited(entries, new Set([...out, ...mixedEntries(allInvited(entries, out), acts)]))
+    this.members = new Map([...entered].map(([peer, [entry]]) => [peer, { entry: entry.cid, roles: rolesOf(entered.get(peer)) }]))
     const owners = secondKeys(entered, acts)
-    owners.forEach((_, peer) => this.members.delete(peer))
+    const places = placesOf(entered, owners)
+    entered.forEach((_, peer) => places.has(peer) || this.members.delete(peer))
     this.#roleHistories = computeRoleHistories(entered, owners, acts, clock)
     for (const [peer, { isGone, now }] of this.#roleHistories) {
       if (isGone) this.former.push(peer)

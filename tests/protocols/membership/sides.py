@@ -5,7 +5,7 @@ from copy import copy
 from functools import cache
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Claim, Remove, SetRoles, SetSuccessor
+from coterie_protocols.clock.ops import MS_MAX, Claim, Remove, SetRoles, SetSuccessor
 from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 
 FOUNDER, ANNA, BEN, CARL = 1, 2, 3, 4
@@ -47,7 +47,7 @@ def join(joiner: int, issuer: int) -> Move:
 def promote(pen: EventBuilder) -> Event:
     """Have Anna promote Carl to admin, which allows him to join with a second key."""
     last = pen.last[key(CARL).peer_id]
-    certificate = pen.certificate(CARL, ("admin",), issuer=ANNA)
+    certificate = pen.certificate(CARL, ("admin",), issuer=ANNA, expires_ms=MS_MAX)
     op = SetRoles(key(CARL).peer_id, ("admin", "work"), last.header.seq, last.cid, certificate=certificate)
     return pen.write(ANNA, op, parents=[last, *pen.heads()[:6]])
 

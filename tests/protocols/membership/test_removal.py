@@ -13,7 +13,10 @@ from protocols.removal_vectors import (
     FOUNDER,
     PAPER,
     build_coterie,
+    build_false_promotion_history,
+    build_mixed_entry_history,
     build_recovery_history,
+    build_unranked_history,
     leave,
     recover,
 )
@@ -260,6 +263,22 @@ def test_only_a_senior_admin_can_promote_to_admin() -> None:
     pen.set_roles(ANNA, CARL, "admin")
     pen.remove(CARL, DORA)
     assert DORA not in members(pen)
+
+
+def test_a_role_op_cannot_turn_a_member_into_a_secondary_key() -> None:
+    assert members(build_false_promotion_history()) == {FOUNDER, ANNA, BEN, CARL}
+
+
+def test_a_members_entry_with_a_secondary_certificate_has_no_effect() -> None:
+    pen = build_mixed_entry_history()
+    assert (members(pen), roles(pen, CARL)) == ({FOUNDER, ANNA, BEN, CARL}, {"work"})
+
+
+def test_a_secondary_key_admits_no_member_that_cannot_be_removed() -> None:
+    pen = build_unranked_history()
+    assert members(pen) == {FOUNDER, ANNA, CARL}
+    pen.events.pop()
+    assert members(pen) == {FOUNDER, ANNA, CARL}
 
 
 def test_successor_ranks_directly_after_the_admin_that_named_it() -> None:
