@@ -126,6 +126,12 @@ def test_failed_tests_change_only_the_cause(quotes_output, cause):
     assert strip_cause(description) == strip_cause(report.description)
 
 
+def test_a_summary_lists_failed_tests_only_where_output_may_be_quoted():
+    steps = [JobStepsView(JOB.id, (), "", JobTestsView(0, 1, 0, (FailedTest("", "sum", "1 != 2", ""),), ""))]
+    assert "1 != 2" not in format_summary(RUN, steps, COMMIT, GITHUB)
+    assert "sum failed: 1 != 2" in format_summary(RUN, steps, COMMIT, GITHUB, quotes_output=True)
+
+
 @pytest.mark.parametrize(
     ("results", "expected"),
     [

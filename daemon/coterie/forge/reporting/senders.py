@@ -55,7 +55,7 @@ class CommitReport:
 
     `fetch_steps` returns the steps of a run's finished jobs, and `get_run_url` a link to a run or an empty string.
     `has_duplicate` says whether the commit also has an invalidated run. `may_write` is asked before each write.
-    `quotes_output` says whether a description may contain a line of a job's log.
+    `quotes_output` says whether descriptions and summaries may contain a line of a job's log, or its failed tests.
     """
 
     commit: Commit
@@ -138,7 +138,8 @@ class CommitStatusSender:
             return ""
         steps = await commit_report.fetch_steps(run.run)
         commit, marker = commit_report.commit, COMMENT_MARKER.format(commit_report.commit.workflow.replace("--", ""))
-        body = {"body": f"{marker}\n{format_summary(run, steps, commit, self.api.host)}"}
+        summary = format_summary(run, steps, commit, self.api.host, quotes_output=commit_report.quotes_output)
+        body = {"body": f"{marker}\n{summary}"}
         comments = f"/repos/{commit.repository}/commits/{commit.sha}/comments"
         try:
             candidates = await self.api.list_all(
@@ -205,7 +206,9 @@ class CheckRunSender:
             "status": "in_progress" if report.state == "pending" else "completed",
             "output": {
                 "title": await commit_report.describe(report) or status,
-                "summary": format_summary(run, steps, commit_report.commit, self.api.host),
+                "summary": format_summary(
+                    run, steps, commit_report.commit, self.api.host, quotes_output=commit_report.quotes_output
+                ),
                 "annotations": [_encode_annotation(item) for item in located[:CHECK_ANNOTATIONS_MAX]],
             },
         }

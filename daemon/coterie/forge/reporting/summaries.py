@@ -26,12 +26,14 @@ def collect_annotations(run: RunView, steps: Iterable[JobStepsView]) -> tuple[An
     return tuple(sorted(annotations, key=lambda item: ("error", "warning", "notice").index(item.level)))
 
 
-def format_summary(run: RunView, steps: Sequence[JobStepsView], commit: Commit, host: Host) -> str:
-    """Return the failed tests, a Markdown table of the jobs, and their annotations with links to the source lines."""
+def format_summary(
+    run: RunView, steps: Sequence[JobStepsView], commit: Commit, host: Host, *, quotes_output: bool = False
+) -> str:
+    """Return a Markdown table of the jobs, and their linked annotations. With `quotes_output`, failed tests lead."""
     rows = [f"| {_format_cell(job.id)} | {job.status} | {_format_cell(job.reason)} |" for job in run.jobs]
     lines = ["| job | result | reason |", "|---|---|---|", *rows, ""]
     failed = [(job.id, test) for job in steps if job.tests for test in job.tests.failures][:TESTS_SHOWN_MAX]
-    if tests := "\n".join(f"{job}: {explain_failed_tests(1, test)}" for job, test in failed):
+    if quotes_output and (tests := "\n".join(f"{job}: {explain_failed_tests(1, test)}" for job, test in failed)):
         lines[:0] = [*_format_code_block(tests), ""]
     annotations = collect_annotations(run, steps)
     if (omitted := len(annotations) - ANNOTATIONS_SHOWN_MAX) > 0:  # before the list, which may be truncated
