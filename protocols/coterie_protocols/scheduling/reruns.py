@@ -200,7 +200,7 @@ def _describe_work(op: Submit) -> tuple[object, ...]:
         for task in op.tasks
     ]
     provenance = op.facts.provenance if op.facts else None  # it selects the shared secrets and the token
-    repository = None if provenance is None else (provenance.repository_id, provenance.is_fork)
+    repository = None if provenance is None else (provenance.repository_id, provenance.is_fork, provenance.is_shadow)
     return op.plan, op.source, op.event, op.placement, tasks, repository
 
 

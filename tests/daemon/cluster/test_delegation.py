@@ -66,7 +66,8 @@ async def test_a_rerun_keeps_no_false_facts_if_its_own_do_not_fit(tmp_path: Path
 
 
 @pytest.mark.parametrize(
-    "provenance", [None, replace(FETCHED, repository_id="another"), replace(FETCHED, is_fork=True)]
+    "provenance",
+    [None, replace(FETCHED, repository_id="another"), replace(FETCHED, is_fork=True), replace(FETCHED, is_shadow=True)],
 )
 async def test_a_rerun_that_selects_other_shared_secrets_is_not_reported(
     tmp_path: Path, provenance: object, autojump_clock: MockClock
