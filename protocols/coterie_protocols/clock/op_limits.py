@@ -46,8 +46,8 @@ def fit_to_limits(op: Op) -> Op:
             return replace(op, consumed={})
         case Done():
             op = replace(op, reason=truncate_reason(op.reason))
-            if op.reuse is not None and not op.reuse.is_tainted and find_op_error(op):
-                op = replace(op, reuse=None)
+            if op.reuse is not None and find_op_error(op):
+                op = replace(op, reuse=op.reuse.reduce_to_taint())
             brief = tuple(replace(job, reason="") for job in op.jobs)
             failed = tuple(job for job in brief if job.status != "success")
             if all(job.status == "skipped" for job in failed):  # on their own, they would look like a skipped run

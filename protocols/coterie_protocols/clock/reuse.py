@@ -1,7 +1,7 @@
 """The `reuse` field of a `done`: what a job depended on, and whether an earlier result took its place."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal, cast
 
 from coterie_protocols.encoding import Value
@@ -22,7 +22,8 @@ class ReuseRecord:
 
     Only a job that ran has `inputs`, which maps each name to a digest, so a reused result is never reused in turn.
     `restored` has digests of the caches that it restored, and `obstacle` says why later jobs cannot use its result.
-    A reused result `is_tainted` if it brings artifacts, or outputs that other jobs receive, from another ref.
+    A reused result `is_tainted` if it brings artifacts, or outputs that other jobs receive, from another ref. So is
+    every later result of its run, because a rerun can keep that one and replace the first.
     """
 
     state: ReuseState
@@ -32,6 +33,10 @@ class ReuseRecord:
     restored: tuple[str, ...] = ()
     obstacle: str = ""
     is_tainted: bool = False
+
+    def reduce_to_taint(self) -> "ReuseRecord | None":
+        """Return what must never be dropped. Without inputs, no later job can take the result."""
+        return replace(self, inputs={}, restored=()) if self.is_tainted else None
 
 
 def reuse_to_value(record: ReuseRecord) -> dict[str, Value]:

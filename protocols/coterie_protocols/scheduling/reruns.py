@@ -216,5 +216,5 @@ def to_task_result(op: Done) -> TaskResult:
         jobs=op.jobs,
         artifacts=op.artifacts,
         steps=op.steps,
-        reuse=op.reuse if op.reuse and op.reuse.is_tainted else None,
+        reuse=op.reuse.reduce_to_taint() if op.reuse else None,
     )

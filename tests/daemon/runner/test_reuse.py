@@ -19,6 +19,7 @@ from coterie.runner.containers.images import predict_image_id
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.reuse.job_inputs import find_job_obstacle, find_readers
+from coterie.runner.runs.workflow_instance import RunValues
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
@@ -306,6 +307,7 @@ async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_
         ("run: 'true'", "needs: first", False, True),
         ("run: 'true'", "needs: first", True, False),
         ("uses: actions/download-artifact@v4", "env: {COTERIE_REUSE: false}", True, False),
+        (f"uses: actions/download-artifact@v4\n  with: {{run-id: {RUN}}}", "", True, False),
         ("run: 'true'", "", True, True),
     ],
 )
@@ -317,6 +319,12 @@ async def test_what_another_ref_produced_cannot_enter_a_cache(
     needs = {"first": NeedResult("success", {"x": "1"})} if "needs" in job else {}
     done = await machine.provide(Inputs(text, needs=needs).merged(is_run_tainted=is_tainted))
     assert (bool(done.caches), "so it saves no caches" in machine.log.text) == (saves, not saves)
+    assert done.reuse.is_tainted == is_tainted  # a rerun can keep this result, but repeat the reused one
+
+
+async def test_a_job_that_has_become_privileged_does_not_start_in_a_tainted_run(machine: Machine) -> None:
+    result = await machine.start(build("- run: 'true'", job="permissions: write-all").merged(is_run_tainted=True))
+    assert (result.status, result.reason.endswith("rerun all jobs")) == ("failure", True)
 
 
 @pytest.mark.needs_tool("node")
@@ -387,6 +395,18 @@ def test_what_a_called_job_can_reach(call: str, deploy: str, readers: tuple[str,
     assert tuple(reader.removeprefix("the privileged job ") for reader in found) == readers
 
 
+def test_a_stored_token_makes_the_jobs_of_a_caller_privileged() -> None:
+    name, job = "./.github/workflows/a.yml", "runs-on: any, steps: [{run: x}]"
+    files = {
+        "top": f"on: push\njobs: {{call: {{uses: {name}}}, publish: {{{job}, needs: call}}}}",
+        name: f"on: workflow_call\njobs: {{it: {{{job}}}}}",
+    }
+    called = open_call(files)
+    assert find_readers(called, called.submission.plan.jobs[0], {}) == ("", "")
+    called.parent[0].values = RunValues({"": {"GITHUB_TOKEN": "stored"}})
+    assert find_readers(called, called.submission.plan.jobs[0], {})[0] == "the privileged job publish"
+
+
 async def test_a_tag_matches_only_an_image_that_the_job_would_not_pull(tmp_path: Path) -> None:
     async def find_nothing(*_: str) -> str:
         raise EngineFailed("no such image")
@@ -411,3 +431,5 @@ def test_a_rerun_keeps_the_taint_of_a_result() -> None:
     done = Done(RUN, "it", 1, CLAIM, "success", {}, None, 0, 0, "", reuse=ReuseRecord("reused", RUN, is_tainted=True))
     assert to_task_result(parse_op_untrusted(op_to_value(done))).reuse == done.reuse
     assert to_task_result(replace(done, reuse=ReuseRecord("ran", inputs={"tree": "1"}))).reuse is None
+    ran = replace(done, reuse=ReuseRecord("ran", inputs={f"{item:500}": "x" for item in range(100)}, is_tainted=True))
+    assert to_task_result(ran).reuse == fit_to_limits(ran).reuse == ReuseRecord("ran", is_tainted=True)

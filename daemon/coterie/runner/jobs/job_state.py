@@ -285,6 +285,7 @@ class GuardedArtifactStore:
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
         self._trace.block("it read the artifacts of another run")
+        self._trace.inherit_taint()  # the ID can be that of the job's own run
         return self._store.list_run_artifacts(run)
 
     def has_artifact(self, name: str) -> bool:

@@ -116,6 +116,9 @@ class JobTrace:
     def record_artifacts(self, artifacts: Iterable[Artifact]) -> None:
         """Record the artifacts of the run that the job could choose from."""
         self.record_input(ARTIFACTS, describe_artifacts(artifacts))
+        self.inherit_taint()
+
+    def inherit_taint(self) -> None:
         self.is_tainted = self.is_tainted or self.is_run_tainted()
 
     @asynccontextmanager

@@ -39,11 +39,9 @@ def find_job_obstacle(request: JobRequest, workflow: WorkflowInstance, default: 
     envs = ({**level.submission.plan.env, **own.env} for level, own in _iter_levels(workflow, job))
     if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in envs):
         return f"it sets {OPT_OUT_VARIABLE}"
-    is_given_secret = any(map(config.secrets.get, list_token_names(config.submission.git.host_type))) or any(
-        config.masker.reveals_secret(str(value)) for value in config.submission.inputs.values()
-    )
+    is_given_secret = any(config.masker.reveals_secret(str(value)) for value in config.submission.inputs.values())
     is_protected = config.task.fencing_token is not None
-    if is_given_secret or is_protected or not {job.job, ALL}.isdisjoint(_list_privileged(workflow, default)):
+    if is_given_secret or is_protected or is_privileged(workflow, job, default):
         return "it has a secret, an environment or a write permission"
     return ""
 
@@ -64,8 +62,14 @@ def describe_match(cache: Cache | None) -> str:
     return "none" if cache is None else digest_cache(cache)
 
 
+def is_privileged(workflow: WorkflowInstance, job: PlannedJob, default: Permissions) -> bool:
+    return not {job.job, ALL}.isdisjoint(_list_privileged(workflow, default))
+
+
 def _list_privileged(workflow: WorkflowInstance, default: Permissions) -> list[str]:
     submission, parent = workflow.submission, workflow.parent
+    if any(map(workflow.values.secrets.get("", {}).get, list_token_names(submission.git.host_type))):
+        return list(workflow.planned)  # a stored secret replaces the token of every job
     inherited = default if parent is None else parent[0].get_permissions(parent[1], default)
     writes = "write" in inherited.values()
     return list_privileged_jobs(submission.plan.file, submission.files, submission.git.host_type, writes)

@@ -1,7 +1,7 @@
 """Takes the result of an identical job instead of running one, or else runs the job and records its inputs."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from coterie.ports.reuse import EarlierResults
@@ -17,6 +17,7 @@ from coterie.runner.reuse.job_inputs import (
     describe_match,
     find_job_obstacle,
     has_dependencies,
+    is_privileged,
 )
 from coterie.runner.reuse.probes import Probes
 from coterie.runner.runs.workflow_instance import WorkflowInstance
@@ -41,6 +42,9 @@ from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.token_permissions import get_default_permissions
 
 _CANCELLED: Final = Verdict(note="it was cancelled")
+_NEWLY_PRIVILEGED: Final = (
+    "the job has gained a secret or a write permission since its run reused data of another ref; rerun all jobs"
+)
 
 
 @dataclass(slots=True)
@@ -52,12 +56,16 @@ class JobReuse:
     key: SigningKey
     _record: ReuseRecord | None = None
     _match: Candidate | None = None
+    _trace: JobTrace = field(default_factory=JobTrace)
 
     async def run(self, request: JobRequest, workflow: WorkflowInstance) -> JobOutcome:
         """Like `JobRunner.run`, but start nothing if an earlier result can take the job's place."""
         earlier, default = self.earlier, get_default_permissions(self.earlier.default_permissions)
         state: ReuseState = "ran" if earlier.is_enabled else "off"
-        trace = JobTrace(is_run_tainted=earlier.is_tainted)
+        if earlier.is_tainted() and is_privileged(workflow, request.job, default):
+            request.log.handle_line(f"##[error]{_NEWLY_PRIVILEGED}")
+            return JobOutcome("failure", _NEWLY_PRIVILEGED)
+        trace = self._trace = JobTrace(is_run_tainted=earlier.is_tainted)
         trace.is_tainted = has_dependencies(workflow, request.job) and earlier.is_tainted()
         request = replace(request, config=replace(request.config, trace=trace))
         obstacle = earlier.obstacle or find_job_obstacle(request, workflow, default)
@@ -96,6 +104,9 @@ class JobReuse:
         """Return the result to record. A reused one keeps its original outputs, log, steps and times."""
         if (match := self._match) is not None:
             result = replace(to_task_result(match.done), reason=f"reused from {match.run[:RUN_CHARS_SHOWN]}")
+        self._trace.inherit_taint()
+        if self._record is not None and self._trace.is_tainted:
+            return replace(result, reuse=replace(self._record, is_tainted=True))
         return replace(result, reuse=self._record)
 
 
