@@ -1,6 +1,8 @@
 """Tests what a job with a private network can and cannot reach."""
 
+import json
 import os
+import select
 import shutil
 import socket
 import subprocess
@@ -83,6 +85,36 @@ async def test_host_loopback_and_abstract_sockets_are_unreachable(tmp_path: Path
     assert result.status == "success", harness.log.text
     assert GREETING not in harness.log.text
     assert harness.log.lines[-1] == "ConnectionRefusedError: [Errno 111] Connection refused"
+
+
+BOUND_SCRIPT = """
+import socket, sys
+for address in ("127.0.0.1", "127.0.0.53", "::1"):
+    for kind, port in zip((socket.SOCK_DGRAM, socket.SOCK_STREAM), sys.argv[1:]):
+        client = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"tap0")
+        client.settimeout(0.2)
+        if client.connect_ex((address, int(port))) == 0:
+            client.send(address.encode())
+    with socket.create_server((address, 0), family=client.family) as own:  # the job's own loopback still works
+        socket.create_connection(own.getsockname()[:2], 5)
+"""
+
+
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
+async def test_a_socket_that_is_bound_to_the_jobs_interface_cannot_reach_the_hosts_loopback(tmp_path: Path) -> None:
+    """The kernel then sends loopback addresses to slirp4netns, which would forward them."""
+    require_lab()
+    with Lab() as lab, enter_network(lab.machine("here", lab.switch("outside", "198.51.100.0/24"))):
+        udp = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+        with udp, socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True) as tcp:
+            udp.bind(("::", 0))
+            harness = make_harness(tmp_path)
+            command = f"{PYTHON} - {udp.getsockname()[1]} {tcp.getsockname()[1]} <<END{BOUND_SCRIPT}END"
+            result = await harness.run_steps(f"- run: {json.dumps(command)}")
+            assert result.status == "success", harness.log.text
+            assert select.select([udp, tcp], [], [], 0)[0] == []
 
 
 LOCALHOST_SCRIPT = """

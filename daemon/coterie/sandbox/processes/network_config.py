@@ -5,6 +5,7 @@ import _socket as socket  # see supervisor.py
 NAME_SERVER = "10.0.2.3"
 """The address at which slirp4netns forwards DNS queries to the host's resolver, even a loopback resolver."""
 TUN_DEVICE = "/dev/net/tun"
+INTERFACE = "tap0"
 ACTIVE_REPLY = b"active"
 NETLINK_SOCK_DIAG = 4
 DIVERSION_ADDRESSES: dict[int, str] = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}

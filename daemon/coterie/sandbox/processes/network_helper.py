@@ -26,7 +26,7 @@ from coterie.sandbox.processes.firewall import Firewall
 from coterie.sandbox.processes.job_rules import JobRules
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.machine_ports import MachinePorts
-from coterie.sandbox.processes.network_config import ACTIVE_REPLY, TUN_DEVICE, FirewallConfig
+from coterie.sandbox.processes.network_config import ACTIVE_REPLY, INTERFACE, TUN_DEVICE, FirewallConfig
 from coterie.sandbox.processes.socket_copy import copy_until_eof
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_REC, MS_SLAVE, mount, unshare
 
@@ -129,7 +129,7 @@ def _start_slirp(
     process = subprocess.Popen(
         [
             *(program, *options, f"--ready-fd={ready_writer}", f"--exit-fd={exit_reader}"),
-            *("--netns-type=path", f"/proc/self/fd/{net_namespace}", "tap0"),
+            *("--netns-type=path", f"/proc/self/fd/{net_namespace}", INTERFACE),
         ],
         env={},
         stdout=subprocess.DEVNULL,

@@ -6,7 +6,7 @@ import errno
 import marshal
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from coterie.sandbox.processes.network_config import (
     ACTIVE_REPLY,
@@ -42,6 +42,12 @@ class PrivateNetwork:
     ) -> None:
         self._program = program
         self._diverts = divert_program is not None
+        self._add_routes: Callable[[], None] | None = None
+        if firewall is None and not self._diverts:
+            # Lazy, because few jobs need it, but before the sandbox hides any module.
+            from coterie.sandbox.processes.loopback_routes import add_loopback_routes
+
+            self._add_routes = add_loopback_routes
         self._channel, helper_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.helper_pid = os.fork()
         if self.helper_pid == 0:
@@ -77,6 +83,8 @@ class PrivateNetwork:
         if reply != ACTIVE_REPLY:
             reason = reply.decode("utf-8", "replace") or "the network helper has exited"
             raise OSError(errno.ENETUNREACH, reason, self._program)
+        if self._add_routes:
+            self._add_routes()
 
     def open_port(self, port: int, job_port: int) -> None:
         """Forward `job_port` in the job's network to `port` on the host's 127.0.0.1. Raise OSError on failure."""
