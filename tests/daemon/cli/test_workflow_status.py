@@ -1,10 +1,11 @@
 """Tests for how a failed run shows its steps, annotations and summaries."""
 
+import re
 from dataclasses import replace
 
 import pytest
 
-from coterie.cli.render.log_text import convert_html_blocks
+from coterie.cli.render.log_text import convert_html_blocks, print_markdown
 from coterie.cluster.views import JobStepsView, StepView
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.scheduling.step_records import Annotation
@@ -87,6 +88,18 @@ def test_converts_html_to_markdown_and_strips_control_characters() -> None:
     assert text.startswith("# x\n")
     assert "| A |\n| --- |\n| 1 |\n" in text
     assert text.endswith("- *b*]0;title\n")
+
+
+@pytest.mark.parametrize("source", ["<p>&#27;]0;title&#7;</p>", "<http://a.example/%1B]0;title%C2%9C>"])
+def test_escaped_control_characters_in_a_summary_cannot_control_the_terminal(
+    source: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    monkeypatch.setenv("CLICOLOR_FORCE", "1")
+    print_markdown(source)
+    shown = re.sub(r"\x1b\[[0-9;]*m|\x1b\]8;[ -~]*\x1b\\", "", capsys.readouterr().out)  # rich's colors and links
+    assert "]0;title" in shown
+    assert shown.strip().isprintable()
 
 
 def test_watch_ends_with_the_output_of_the_failed_step(cli: Cli, fake_daemon: FakeDaemon) -> None:

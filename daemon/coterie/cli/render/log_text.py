@@ -54,8 +54,12 @@ def print_markdown(text: str) -> None:
         return
     from rich.console import Console
     from rich.markdown import Markdown
+    from rich.segment import Segment, Segments
 
-    Console().print(Markdown(convert_html_blocks(text)))
+    # The parsers decode `&#27;` and `%1B`, so it is not enough to remove control characters from the source.
+    console = Console()
+    segments = console.render(Markdown(convert_html_blocks(text)))
+    console.print(Segments(Segment(_CONTROL.sub("", segment.text), segment.style) for segment in segments))
 
 
 def convert_html_blocks(text: str) -> str:
