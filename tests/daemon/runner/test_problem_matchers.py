@@ -203,6 +203,17 @@ def test_size_estimate_expands_repetitions(expression: str, chars: int) -> None:
         "a{0000000030000}",
         "(a{200})(?#){200}",
         "(?x)(a{200}) {200}",
+        *(
+            pytest.param(f"{start}{'a-b' * 100}{end}{{200}}", id=f"{start}...{end}")
+            for start, end in (
+                ("[", "]"),
+                ("[", "[a]"),
+                ("[]", "]"),
+                ("[", r"\]a]"),
+                ("[", "[:digit:]]"),
+                ("(?V1)[[", "]a]"),
+            )
+        ),
         pytest.param("|".join(map(str, range(10_000))), id="long"),
     ],
 )
@@ -210,6 +221,14 @@ def test_rejects_a_pattern_that_is_expensive_to_compile(tmp_path: Path, expressi
     path = tmp_path / "matcher.json"
     path.write_text(json.dumps({"problemMatcher": [{"owner": "x", "pattern": [{"regexp": expression, "message": 0}]}]}))
     with pytest.raises(BadMatcher, match="exceed 20000 characters"):
+        read_matchers(path)
+
+
+@pytest.mark.parametrize("expression", ["(?u)a", r"\p{nv=inf}"])
+def test_an_error_of_the_regex_compiler_is_a_bad_matcher(tmp_path: Path, expression: str) -> None:
+    path = tmp_path / "matcher.json"
+    path.write_text(json.dumps({"problemMatcher": [{"owner": "x", "pattern": [{"regexp": expression, "message": 0}]}]}))
+    with pytest.raises(BadMatcher, match="not a valid regular expression"):
         read_matchers(path)
 
 

@@ -31,8 +31,10 @@ GROUPS: Final = ("file", "line", "column", "severity", "code", "message", "fromP
 
 
 _REPETITION: Final = re.compile(r"(?P<group>(?<=[)}]))?(?:\+|\{(?P<count>\d+))")
-_VERBOSE_FLAG: Final = re.compile(r"\(\?[^\Wx]*x")
-"""With this flag, spaces and comments can hide a repetition from _REPETITION."""
+_SET: Final = re.compile(r"\[[^\]]*(?:(?<=[\\\[^:])\][^\]]*)*")
+"""A set of characters, up to the first bracket that is certain to end it."""
+_SYNTAX_FLAG: Final = re.compile(r"\(\?[^\WxV]*[xV]")
+"""With `x`, spaces and comments can hide a repetition from _REPETITION. With `V1`, sets can be nested."""
 
 
 class BadMatcher(Exception):
@@ -85,7 +87,8 @@ def _check_length(matchers: list[object]) -> None:
     sources = [pattern.get("regexp") for pattern in patterns if isinstance(pattern, dict)]
     if sum(estimate_expanded_chars(source) for source in sources if isinstance(source, str)) > EXPRESSIONS_CHARS_MAX:
         raise BadMatcher(
-            f"The patterns exceed {EXPRESSIONS_CHARS_MAX} characters when repetitions are expanded, or use the flag x"
+            f"The patterns exceed {EXPRESSIONS_CHARS_MAX} characters when repetitions are expanded, "
+            "or use the flag x or V1"
         )
 
 
@@ -97,16 +100,18 @@ def _get_patterns(matcher: dict[str, object]) -> list[object]:
 def estimate_expanded_chars(expression: str) -> float:
     """Return an upper bound on the size of a compiled expression, which has a copy for each required repetition.
 
-    Each repeated group counts as if it held the whole expression, so the bound holds however it is parsed.
+    Each repeated group counts as if it held the whole expression, and each repeated set as the longest one, so the
+    bound holds however it is parsed.
     """
     chars, factor = float(len(expression)), 1.0
+    set_chars = max(map(len, _SET.findall(expression)), default=1)
     for repetition in _REPETITION.finditer(expression):
         count = float(repetition["count"] or 1)
         if repetition["group"] is None:
-            chars += count
+            chars += count * (set_chars if expression.endswith("]", 0, repetition.start()) else 1)
         else:
             factor *= count + 1
-    return math.inf if _VERBOSE_FLAG.search(expression) else chars * factor
+    return math.inf if _SYNTAX_FLAG.search(expression) else chars * factor
 
 
 def _require_object(value: object, description: str) -> dict[str, object]:
@@ -152,7 +157,7 @@ def _parse_pattern(value: object) -> Pattern:
 
     try:
         expression = regex.compile(source, regex.ASCII)  # ECMAScript's \d and \w match only ASCII
-    except (regex.error, RecursionError) as error:
+    except (regex.error, RecursionError, ValueError, OverflowError) as error:
         raise BadMatcher(f"The pattern '{source}' is not a valid regular expression: {error}") from None
     groups: dict[str, int] = {}
     for name in GROUPS:
