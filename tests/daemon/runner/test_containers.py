@@ -11,8 +11,10 @@ import pytest
 import trio
 
 from coterie.runner.containers.engine import Engine
+from coterie.runner.containers.factory import build_env_options
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie.system.machine import get_architecture
 from coterie_protocols.scheduling.step_records import decode_steps_untrusted
@@ -404,3 +406,11 @@ async def test_the_report_of_a_container_job_is_found(tmp_path: Path, engine: En
     result = await run(harness, steps, f"container: {IMAGE}")
     assert result.steps is not None
     assert decode_steps_untrusted(harness.blobs.read_bytes(result.steps))[0].tests.passed == 1
+
+
+@pytest.mark.parametrize(("name", "value"), [("*", "a\nb"), ("GH_*", "a\nb"), (" GH_TOKEN", "a"), ("\tGH_TOKEN", "a")])
+def test_the_name_of_a_variable_cannot_select_those_of_the_daemon(tmp_path: Path, name: str, value: str) -> None:
+    with pytest.raises(JobStepFailed, match="rename it"):
+        build_env_options({name: value}, tmp_path / "env")
+    options, client_env = build_env_options({"INPUT_A-B": "a\nb"}, tmp_path / "env")
+    assert (options[2:], client_env) == (["--env", "INPUT_A-B"], {"INPUT_A-B": "a\nb"})

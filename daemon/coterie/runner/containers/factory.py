@@ -104,7 +104,7 @@ def build_env_options(env: Mapping[str, str], file: Path) -> tuple[list[str], di
     """Return the options that pass `env` to a container, and the variables to set for the engine's client.
 
     Single-line variables are written to `file`; multi-line variables are passed through the client's environment. Raise
-    JobStepFailed for a multi-line variable that would affect the client itself.
+    JobStepFailed for a variable that would affect the client itself, or select other variables of the client.
     """
     lines, client_env = list[str](), dict[str, str]()
     for name, value in env.items():
@@ -112,6 +112,8 @@ def build_env_options(env: Mapping[str, str], file: Path) -> tuple[list[str], di
             lines.append(f"{name}={value}\n")
         elif name.upper().startswith(_ENGINE_VARIABLE_PREFIXES):
             raise JobStepFailed(f"cannot pass the variable {name} to a container: its value has multiple lines")
+        elif name.endswith("*") or name != name.strip():  # Podman would expand or trim it
+            raise JobStepFailed(f"cannot pass the variable {name!r} to a container: rename it without `*` and spaces")
         else:
             client_env[name] = value
     file.touch(0o600)
