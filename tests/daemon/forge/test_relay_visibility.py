@@ -241,7 +241,7 @@ async def test_a_job_cannot_imitate_coterie_for_a_reader(tmp_path):
     unmarked = format_comment("abc", (), is_finished=True).replace(MARKER, "<!-- x -->")
     calls = [
         *(("POST", "statuses/abc", {"context": name}) for name in names),
-        ("PATCH", "check-runs/1", {"conclusion": "success"}),
+        *((method, "check-runs/1", {"conclusion": "success"}) for method in ("PATCH", "POST")),
         ("POST", "issues/1/comments", {"body": unmarked}),
         ("POST", "pulls/1/reviews", {"body": MARKER, "event": "COMMENT"}),
         ("POST", "pulls/1/reviews", {"comments": [{"Body": unmarked}]}),

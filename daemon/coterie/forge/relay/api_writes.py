@@ -59,7 +59,7 @@ class WriteChecker:
             case "review":
                 return _check_review(fields)
             case "status":
-                stored = await self._fetch(path) if method == "PATCH" else {}
+                stored = await self._fetch(path) if path.startswith("/check-runs/") else {}  # POST can edit too
                 for name in (_get_text(fields, "context"), _get_text(fields, "name"), _get_text(stored, "name")):
                     reject_reserved_name(name)
             case "issue":
