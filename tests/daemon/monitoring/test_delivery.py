@@ -4,6 +4,7 @@ import json
 import logging  # noqa: TID251
 import socket
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -122,6 +123,26 @@ async def test_apprise_text_has_markup_and_mentions_escaped(scheme, key, title):
         )
     text = json.loads(web.requests[0].body)[key]
     assert text.splitlines()[0] == title
+
+
+@pytest.mark.parametrize(
+    ("address", "markup"),
+    [
+        ("workflows://teams.invalid/abcd/efgh", "[x](http://b.example)"),
+        ("feishu://abc123", "<at user_id='all'>"),
+        ("lark://abcd-1234", "<at user_id='all'>"),
+    ],
+)
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # from the modules that Apprise imports
+def test_markup_that_apprise_passes_on_is_escaped(address, markup, monkeypatch):
+    from coterie.monitoring.notifications.apprise_process import send_message  # Apprise is slow to import
+
+    request = Mock(return_value=Mock(status_code=200, content=b"{}"))
+    monkeypatch.setattr("requests.Session.request", request)
+    assert send_message({"address": address, "title": markup, "message": markup, "is_bad_news": True}) == ""
+    payload = str(json.loads(request.call_args.kwargs["data"]))
+    assert markup[-5:-2] in payload
+    assert markup not in payload.replace("\\'", "'")
 
 
 async def test_an_apprise_error_omits_the_url():
