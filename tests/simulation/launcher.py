@@ -6,7 +6,7 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.replica.replica import Replica
 
 
-async def do_nothing(*_) -> None:
+async def do_nothing(*_, **__) -> None:
     pass
 
 
