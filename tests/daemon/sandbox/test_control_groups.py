@@ -38,16 +38,16 @@ def test_daemon_moves_into_a_child_of_the_delegated_cgroup(tmp_path: Path) -> No
     assert (cgroup_dir / "cgroup.subtree_control").read_text() == "+cpu +memory +pids"
     with groups.create_for_job("job", LIMITS) as group:
         directory = cgroup_dir / f"coterie-{os.getpid()}-job"
-        assert group.procs_files == (str(directory / "cgroup.procs"),)
+        assert group.procs_files == (str(directory / "job" / "cgroup.procs"),)
         assert group.oom_event_files == (str(directory / "memory.events"),)
         expected = {"cpu.max": "150000 100000", "memory.max": str(2**30), "pids.max": "58"}
-        assert {file.name: file.read_text() for file in directory.iterdir()} == expected
+        assert {file.name: file.read_text() for file in directory.glob("*.max")} == expected
 
 
 def test_cgroups_of_dead_processes_are_removed(tmp_path: Path) -> None:
     cgroup_dir = make_unified_cgroup(tmp_path)
     dead, alive = cgroup_dir / "coterie-99999999-1", cgroup_dir / f"coterie-{os.getpid()}-1"
-    dead.mkdir()
+    (dead / "job" / "nested").mkdir(parents=True)
     alive.mkdir()
     find_control_groups(tmp_path, tmp_path / "self")
     assert (dead.exists(), alive.exists()) == (False, True)
@@ -67,12 +67,24 @@ def test_job_has_no_cgroup_if_creation_fails(tmp_path: Path) -> None:
         assert group.procs_files == ()
 
 
-@pytest.mark.parametrize("level", ["host", "bwrap"])
-async def test_kernel_enforces_the_memory_limit(tmp_path: Path, level: str) -> None:
+RAISE_LIMIT = """
+- run: |
+    grep -E '^(0:|[0-9]+:memory):.*/coterie-' /proc/self/cgroup
+    mkdir own
+    unshare --user --map-root-user --mount --cgroup sh -c '
+      mount -t cgroup -o memory none own || mount -t cgroup2 none own || exit
+      for file in own/memory.limit_in_bytes own/memory.max; do test ! -e $file || echo 1G > $file; done' || true
+"""
+
+
+@pytest.mark.parametrize(
+    ("level", "first_step"), [("host", ""), ("bwrap", ""), ("bwrap", RAISE_LIMIT)], ids=["host", "bwrap", "raised"]
+)
+async def test_kernel_enforces_the_memory_limit(tmp_path: Path, level: str, first_step: str) -> None:
     with find_control_groups().create_for_job("coterie-test", LIMITS) as group:
         if not group.procs_files:
             pytest.skip("this user cannot create cgroups here")
-    isolation = IsolationSettings(level)
+    isolation = IsolationSettings(level, network="shared")  # the job then keeps the daemon's user ID
     settings = RunnerSettings(
         env=filter_environment(os.environ),
         grace=SHORT_GRACE,
@@ -80,7 +92,7 @@ async def test_kernel_enforces_the_memory_limit(tmp_path: Path, level: str) -> N
         job_limits=ResourceLimits(memory=150 * 2**20),
     )
     harness = RunnerHarness(tmp_path, settings)
-    result = await harness.run_steps("- run: python3 -c 'x = bytearray(300_000_000)'; cat /proc/self/cgroup")
+    result = await harness.run_steps(f"{first_step}- run: python3 -c 'x = bytearray(300_000_000)'")
     assert "The job exceeded its memory limit of 150 MiB (job_memory)." in result.reason
     assert (await harness.run_steps("- run: grep coterie- /proc/self/cgroup")).status == "success"
 

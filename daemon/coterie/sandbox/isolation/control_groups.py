@@ -7,6 +7,7 @@ import os
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +18,10 @@ CONTROLLERS: Final = ("cpu", "memory", "pids")
 _ROOT: Final = Path("/sys/fs/cgroup")
 _PREFIX: Final = "coterie-"
 _PERIOD_US: Final = 100_000
+_PROCESSES_GROUP: Final = "job"
+"""The child that has the processes. A step can mount its own cgroup in a user namespace, and change its limits."""
+GROUPS_REMOVED_MAX: Final = 1000
+"""Steps can create any number of cgroups below their own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +54,12 @@ class ControlGroups:
         try:
             for directory in set(directories.values()):
                 directory.mkdir()
+                (directory / _PROCESSES_GROUP).mkdir()
             for file, value in _build_limit_settings(directories, limits, unified):
                 file.write_text(value)
-            events = "memory.events" if unified else "memory.oom_control"
+            events = "memory.events" if unified else f"{_PROCESSES_GROUP}/memory.oom_control"  # v1 counts per group
             group = ControlGroup(
-                procs_files=tuple(str(directory / "cgroup.procs") for directory in set(directories.values())),
+                procs_files=tuple(str(path / _PROCESSES_GROUP / "cgroup.procs") for path in set(directories.values())),
                 oom_event_files=(str(directories["memory"] / events),) if directories and limits.memory else (),
             )
         except OSError:
@@ -62,16 +68,24 @@ class ControlGroups:
             yield group
         finally:
             for directory in set(directories.values()):
-                with suppress(OSError):  # it still contains a process that could not be killed
-                    directory.rmdir()
+                _remove_group(directory)
+
+
+def _remove_group(directory: Path) -> None:
+    """Remove a cgroup and its descendants, unless one still contains a process that could not be killed."""
+    groups = [directory]
+    with suppress(OSError):
+        for group in groups:  # the list grows during the loop
+            groups += islice(filter(Path.is_dir, group.iterdir()), GROUPS_REMOVED_MAX - len(groups))
+        for group in reversed(groups):
+            group.rmdir()
 
 
 def _remove_stale_groups(parent: Path) -> None:
     """Remove the cgroups left behind by Coterie processes that were killed."""
     for group_dir in parent.glob(f"{_PREFIX}*-*"):
         if not Path("/proc", group_dir.name.removeprefix(_PREFIX).partition("-")[0]).exists():
-            with suppress(OSError):
-                group_dir.rmdir()
+            _remove_group(group_dir)
 
 
 def _build_limit_settings(
