@@ -5,6 +5,7 @@ import io
 import os
 import tarfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -82,3 +83,24 @@ def test_truncated_archive_leaves_no_files(workspace: Path) -> None:
 def test_data_after_the_end_marker_is_ignored(workspace: Path) -> None:
     unpack(make_archive(NAMES[0], trailer=gzip.decompress(make_archive(*["outside"] * 6))))
     assert os.listdir(workspace) == ["store"]
+
+
+@pytest.mark.parametrize(
+    ("link", "name", "kind"),
+    [
+        ("...", ".../../file", tarfile.REGTYPE),
+        ("link", "link/.", tarfile.DIRTYPE),
+        ("link", "link/./", tarfile.DIRTYPE),
+    ],
+)
+def test_dots_in_a_name_do_not_lead_through_a_link(workspace: Path, link: str, name: str, kind: bytes) -> None:
+    (target := workspace.parent / "outside/target").mkdir(0o700, parents=True)
+    symlink, member = tarfile.TarInfo(link), tarfile.TarInfo(name)
+    symlink.type, symlink.linkname, member.type, member.mode = tarfile.SYMTYPE, str(target), kind, 0o755
+    with tarfile.open("../archive", "w:gz") as tar:
+        tar.addfile(symlink)
+        tar.addfile(member)
+    with suppress(UserError):
+        cache.unpack("../archive", "gzip", ".")
+    assert (os.listdir(target.parent), target.stat().st_mode & 0o777) == (["target"], 0o700)
+    assert not os.listdir(workspace)

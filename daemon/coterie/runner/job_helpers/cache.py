@@ -27,6 +27,7 @@ Jobs with fixed paths use the same name, so that machines with different isolati
 """
 _HOMES: Final = {f"{HOSTED_HOME}/work/": f"{HOSTED_HOME}/", "/__w/": "/github/home/"}
 """HOME by the directory that holds the workspace, in a sandbox with fixed paths and in a job container."""
+_LEADING_DOTS: Final = re.compile(r"\A(?:\.{0,2}(?:/|\Z))*")
 
 
 def _get_home() -> str:
@@ -134,14 +135,14 @@ class _MemberChecker:
         return path
 
     def _check_name(self, name: str, member: TarMember) -> str:
-        if ".." in name.lstrip("./").split("/"):  # after a symlink, `..` could lead anywhere
+        if ".." in _LEADING_DOTS.sub("", name).split("/"):  # after a symlink, `..` could lead anywhere
             raise UserError(f"cache member {name!r} escapes its directory")
         if self._home and name.startswith(ARCHIVED_HOME):
             name = self._home + name.removeprefix(ARCHIVED_HOME)
         path = os.path.normpath(f"/{name.lstrip('/')}" if name.startswith("/") else f"{self._workspace}/{name}")
         if not self._is_allowed(path):
             raise UserError(f"cache member {member.name!r} is outside the cache's paths")
-        directory = _get_parent(path)
+        directory = path if name.rstrip("/").endswith("/.") else _get_parent(path)  # `link/.` is the link's target
         while directory not in self._directories:
             if directory in self._links:
                 raise _build_link_error(directory)
