@@ -85,6 +85,20 @@ async def test_a_failure_links_to_a_comment_that_names_the_line(github, repo, au
     assert repo.statuses[-1]["target_url"] == comment["html_url"]
 
 
+@pytest.mark.parametrize("has_login", [True, False])
+async def test_a_strangers_comment_with_the_marker_is_not_adopted(github, repo, autojump_clock, has_login):
+    async with open_accounts(github) as context:
+        await send(context, make_report(FAILED, LINT))
+        [copy] = repo.comments
+        copy["user"] = {**copy["user"], "login": "stranger", "type": "User"}
+        body = copy["body"]
+        if not has_login:
+            del github.routes["GET /user"]
+        await send(context, make_report(replace(FAILED, reason="step 3 failed", ended_at="2026-05-04T11:00:00.000Z")))
+    assert copy["body"] == body
+    assert repo.statuses[-1]["target_url"] == repo.comments[1]["html_url"]
+
+
 async def test_a_token_without_comment_permission_still_reports(github, repo, autojump_clock):
     del github.routes["POST /repos/{owner}/{repo}/commits/{commit_sha}/comments"]  # The route now returns 404.
     async with open_accounts(github) as context:

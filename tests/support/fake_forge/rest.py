@@ -73,9 +73,13 @@ def _sort_repos(call: RouteCall, repos: list[Repo]) -> list[Repo]:
     return repos if call.query.get("sort") == "pushed" else sorted(repos, key=lambda repo: repo.full_name)
 
 
+def _get_login(call: RouteCall) -> str:
+    return min(call.forge.state.users, default="ada")
+
+
 def get_user(call: RouteCall) -> Reply:
     """Return the authenticated user."""
-    name = min(call.forge.state.users, default="ada")
+    name = _get_login(call)
     return (
         make_json_reply(call.forge.description.fill_required("private-user", {"login": name}))
         if call.token
@@ -231,7 +235,9 @@ def _serialize_check(call: RouteCall, check: dict[str, Any]) -> dict[str, Any]:
 def add_comment(call: RouteCall, repo: Repo) -> Reply:
     number = len(repo.comments) + 1
     url = f"https://github.test/{repo.full_name}/commit/{call.parameters['commit_sha']}#commitcomment-{number}"
-    repo.comments.append({"id": number, "commit_id": call.parameters["commit_sha"], "html_url": url, **call.body})
+    user = call.forge.description.fill_required("simple-user", {"login": _get_login(call)})
+    comment = {"id": number, "commit_id": call.parameters["commit_sha"], "html_url": url, "user": user}
+    repo.comments.append({**comment, **call.body})
     return make_json_reply(call.forge.description.fill_required("commit-comment", repo.comments[-1]), 201)
 
 

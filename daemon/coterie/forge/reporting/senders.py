@@ -13,6 +13,7 @@ from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.views import JobStepsView
 from coterie.forge.api import GitHubApi
 from coterie.forge.branch_rules import ACTIONS_APP, fetch_branch_rules, is_required
+from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
     PROVISIONAL_LABEL,
@@ -142,10 +143,9 @@ class CommitStatusSender:
         body = {"body": f"{marker}\n{summary}"}
         comments = f"/repos/{commit.repository}/commits/{commit.sha}/comments"
         try:
-            candidates = await self.api.list_all(
-                comments, lambda comment: (comment["body"].startswith(marker), int(comment["id"]))
-            )
-            comment_id = next((id_ for is_ours, id_ in candidates if is_ours), None)
+            marked = [item for item in await self.api.list_all(comments, parse_comment) if item.body.startswith(marker)]
+            login = await fetch_login(self.api) if marked else ""
+            comment_id = next((item.id for item in marked if item.is_by(login)), None)
             if comment_id is None:
                 response = await self.api.send("POST", comments, body)
             else:

@@ -2,14 +2,15 @@
 
 import hmac
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import structlog
 
 from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.forge.api import GitHubApi
+from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
 from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.responses import ApiError
 from coterie.monitoring.notifications.notification import ChangeSummary, format_error, format_tests
@@ -164,10 +165,10 @@ async def _write_comment(
         return f"{MARKER}<!-- {digest.hex()[:_SIGNATURE_CHARS]} -->"
 
     path = f"/repos/{repository}/issues"
-    comments = await api.list_all(f"{path}/{number}/comments", _parse_comment)
+    comments = await api.list_all(f"{path}/{number}/comments", parse_comment)
     marked = [comment for comment in comments if comment.body.startswith(MARKER)]
-    login = await _fetch_login(api) if marked or may_create else ""
-    own = next((comment for comment in marked if comment.login == login or (not login and comment.is_bot)), None)
+    login = await fetch_login(api) if marked or may_create else ""
+    own = next((comment for comment in marked if comment.is_by(login)), None)
     if own is None and not login and api.host.kind != "github":  # the token may lack the scope to read its user
         own = next(iter(marked), None)
     if existing := own or next((comment for comment in marked if comment.body.startswith(sign(comment.login))), None):
@@ -181,27 +182,3 @@ async def _write_comment(
                 raise
     if may_create:
         await api.send("POST", f"{path}/{number}/comments", {"body": text.replace(MARKER, sign(login), 1)})
-
-
-@dataclass(frozen=True, slots=True)
-class _Comment:
-    id: int
-    body: str
-    login: str
-    is_bot: bool
-
-
-def _parse_comment(comment: Mapping[str, Any]) -> _Comment:
-    user: Mapping[str, Any] = comment.get("user") or {}
-    return _Comment(int(comment["id"]), str(comment.get("body", "")), user.get("login", "?"), user.get("type") == "Bot")
-
-
-async def _fetch_login(api: GitHubApi) -> str:
-    """Return the name of the token's account, or an empty string if the token may not ask, as with a GitHub App."""
-    try:
-        with (await api.get("/user")).read() as user:
-            return str(user["login"])
-    except ApiError as error:
-        if error.status not in _DENIED:
-            raise
-        return ""
