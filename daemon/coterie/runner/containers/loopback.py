@@ -9,7 +9,7 @@ import socket
 import sys
 import tarfile
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Final
 
 import trio
@@ -70,10 +70,24 @@ async def _run_helper(
             await _wait_until_connected(factory, container_id, server)
         connection, _ = await server.accept()
         with connection:
-            _, [(_, _, descriptor)], _, _ = await connection.recvmsg(1, socket.CMSG_LEN(4), socket.MSG_CMSG_CLOEXEC)
-        listener = trio.SocketListener(trio.socket.socket(fileno=int.from_bytes(descriptor, sys.byteorder)))
-        return container_id, listener
+            return container_id, await receive_listener(connection)
     raise TimeoutError(f"the helper container did not respond within {HELPER_S_MAX:g} s")
+
+
+async def receive_listener(connection: trio.socket.SocketType) -> trio.SocketListener:
+    """Receive the helper's socket. Raise JobStepFailed for anything else, which a job can send in its place."""
+    _, messages, _, _ = await connection.recvmsg(1, socket.CMSG_LEN(4), socket.MSG_CMSG_CLOEXEC)
+    with ExitStack() as rejected, suppress(OSError, ValueError):
+        [(_, _, data)] = messages
+        [descriptor] = memoryview(data).cast("i")
+        rejected.callback(os.close, descriptor)
+        received = socket.socket(fileno=descriptor)
+        rejected.pop_all()
+        rejected.enter_context(received)
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(received))
+        rejected.pop_all()
+        return listener
+    raise JobStepFailed("the helper container did not send a listening socket")
 
 
 async def _wait_until_connected(factory: ContainerFactory, container_id: str, server: trio.socket.SocketType) -> None:
