@@ -232,6 +232,26 @@ def test_foreign_shm_files_are_not_attributed_to_the_job(tmp_path: Path) -> None
             path.unlink(missing_ok=True)
 
 
+def test_a_shm_file_can_disappear_while_it_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    tracker, file, lstat = HostMemoryTracker(), Path(f"/dev/shm/coterie-test-{os.getpid()}-brief"), os.lstat
+
+    def lstat_and_remove(path: str) -> os.stat_result:
+        status = lstat(path)
+        file.unlink(missing_ok=True)
+        return status
+
+    try:
+        with file.open("w"):
+            tracker.poll([os.getpid()])
+        identity = file.stat().st_dev, file.stat().st_ino
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "lstat", lstat_and_remove)
+            assert identity in tracker.measure(0)
+        assert identity not in tracker.measure(0)
+    finally:
+        file.unlink(missing_ok=True)
+
+
 async def test_host_shared_memory_is_never_removed(tmp_path: Path) -> None:
     """The private /dev/shm of a job simulates that of the host."""
     script = f"""{PYTHON} - <<'END'

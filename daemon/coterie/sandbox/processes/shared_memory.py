@@ -177,8 +177,12 @@ class HostMemoryTracker:
         segments = read_segment_sizes() if self._job_segments else {}
         sizes = {(anonymous_device, id_): size for id_, size in segments.items() if id_ in self._job_segments}
         for path, identity in self._files.items():
-            if identity == _get_file_identity(path):
-                sizes[identity] = os.stat(path).st_blocks * _BLOCK_BYTES
+            try:
+                status = os.lstat(path)
+            except FileNotFoundError:
+                continue
+            if identity == (status.st_dev, status.st_ino):
+                sizes[identity] = status.st_blocks * _BLOCK_BYTES
         return sizes
 
     def remove(self) -> None:
