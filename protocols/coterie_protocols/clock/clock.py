@@ -536,15 +536,18 @@ class Clock:
     def is_covered_by(self, event: Header, tip: Tip) -> bool:
         """Return whether `event` is the event `tip` or precedes it in the log. Both must have the same author.
 
-        The `prev` chain is followed only in the forked part of a log.
+        The `prev` chain is followed only in the forked part of a log. The genesis precedes every branch.
         """
         if event.seq > tip.seq:
             return False
-        if event.seq < self.forks.get(event.author, SEQ_MAX + 1):
+        if event.coterie is None or event.seq < self.forks.get(event.author, SEQ_MAX + 1):
             return True
         branch = self._branches.setdefault(tip.cid, [tip.cid])
         while len(branch) <= tip.seq - event.seq:
-            branch.append(cast(Cid, cast(Header, self.header(branch[-1])).prev))
+            header = self.header(branch[-1])
+            if header is None or header.prev is None:  # a second entry can fork a log after it was pruned
+                return self.horizon.covers(event)
+            branch.append(header.prev)
         return branch[tip.seq - event.seq] == event.cid
 
     def has_any_ancestor(

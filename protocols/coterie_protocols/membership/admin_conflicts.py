@@ -60,7 +60,11 @@ def resolve_role_histories(
         histories = _AdminEvaluator(
             entries, owners, admin_ops, logs, recovery, last_admin=max(departures)[1]
         ).evaluate_all()
-    return {peer: history for peer, history in histories.items() if not history.is_unchanged}
+    return {
+        peer: history
+        for peer, history in histories.items()
+        if not history.is_unchanged or history.invited_roles != _collect_roles(entries[peer])  # one entry is revoked
+    }
 
 
 def _left_voluntarily(peer: PeerId, history: RoleHistory) -> bool:

@@ -4,7 +4,7 @@ Authority is resolved before any other op is evaluated. It is recomputed from sc
 never updated incrementally.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -68,7 +68,7 @@ class Authority:
         former: Mapping[PeerId, FormerMember] | None = None,
         role_histories: RoleHistories = NO_ROLE_HISTORIES,
         owners: Mapping[PeerId, PeerId] | None = None,
-        recovery_keys: frozenset[PeerId] = frozenset(),
+        recovery_keys: Sequence[tuple[Header, RecoveryKey]] = (),
         ranking: Iterable[PeerId] | None = None,
     ) -> None:
         self.members = members
@@ -85,7 +85,8 @@ class Authority:
 
     def uses_current_rules(self, event: Header) -> bool:
         """Return whether the event is evaluated under version 2 of the rules. Older events keep their meaning."""
-        return self.rules_from is not None and event.lamport > self.rules_from
+        # No event is older than a `rules` op in the genesis, whatever Lamport time it claims.
+        return self.rules_from is not None and (event.lamport > self.rules_from or self.rules_from == 1)
 
     def has_role(self, peer: PeerId, role: Role) -> bool:
         """Return whether the peer currently has the role."""
@@ -136,11 +137,17 @@ class Authority:
         return self._owners.get(issuer, issuer)
 
     def is_unrevoked(self, certificate: Certificate) -> bool:
-        """Return whether the invitation has not been revoked. A recovery key stays valid if its issuer leaves."""
+        """Return whether the invitation has not been revoked.
+
+        A recovery key stays valid if its issuer leaves. That of the genesis outranks everyone who could revoke it.
+        """
         issuer = self.get_key_owner(certificate.issuer)
+        declarations = [header for header, op in self._recovery_keys if op.invite == certificate.invite]
+        if any(header.coterie is None and header.author == issuer for header in declarations):
+            return True
         former = self.former.get(issuer)
         if former is not None:
-            return former.by == issuer and certificate.invite in self._recovery_keys
+            return former.by == issuer and bool(declarations)
         return not self.get_role_changes(issuer) or self.has_role(issuer, "admin")
 
     def find_overused_invitations(self) -> list[list[Member]]:
@@ -165,9 +172,7 @@ def resolve_authority(ops: Iterable[AuthorityOp], logs: LogOrder | None = None) 
     owners = find_secondary_keys(admissions.entries, admin_ops)
     recovery = [(header, op) for header, op in ordered if isinstance(op, RecoveryKey)]
     histories = resolve_role_histories(admissions.entries, owners, admin_ops, logs or UnforkedLogOrder(), recovery)
-    return _build_authority(
-        admissions, histories, owners, rules[0][0].lamport, frozenset(op.invite for _, op in recovery)
-    )
+    return _build_authority(admissions, histories, owners, rules[0][0].lamport, recovery)
 
 
 def find_changed_permissions(before: Authority, after: Authority) -> frozenset[PeerId]:
@@ -183,7 +188,7 @@ def _build_authority(
     histories: RoleHistories,
     owners: Mapping[PeerId, PeerId],
     rules_from: int,
-    recovery_keys: frozenset[PeerId],
+    recovery_keys: Sequence[tuple[Header, RecoveryKey]],
 ) -> Authority:
     ranking = rank_peers(admissions.entries, owners)  # no removal would apply to a peer without a rank
     members = {

@@ -92,8 +92,8 @@ def build_rules_op(ops: Sequence[AuthorityOp]) -> Rules:
 
 
 def sort_authority_ops(ops: Iterable[AuthorityOp]) -> list[AuthorityOp]:
-    """Sort ops by (Lamport time, CID)."""
-    return sorted(ops, key=lambda item: (item[0].lamport, item[0].cid))
+    """Sort ops by (Lamport time, CID), with the genesis first: after a checkpoint, any event can claim time 1."""
+    return sorted(ops, key=lambda item: (item[0].lamport, item[0].coterie is not None, item[0].cid))
 
 
 def find_effective_rules(ordered: Sequence[AuthorityOp]) -> list[tuple[Header, Rules]]:

@@ -183,7 +183,9 @@ class MemberRequests:
         tip, last = self.clock.frontier[author], None if isinstance(op, SetSuccessor) else op.last
         lamport = 1 + max(head.lamport for head in self.clock.heads)
         parents = () if last is None else (last,)
-        event = Header(Cid("next"), self.clock.coterie, author, tip.seq + 1, tip.cid, parents, lamport, 0)
+        # A self-removal ends the log at its own event, which the clock must know to follow a forked log.
+        position = tip if op.member == author else Tip(tip.seq + 1, Cid("next"))
+        event = Header(position.cid, self.clock.coterie, author, position.seq, tip.cid, parents, lamport, 0)
         return self.state.simulate_authority(event, op)
 
     def _build_permission_error(self, message: str, op: Remove | SetRoles | None = None) -> NotAllowed:

@@ -81,7 +81,9 @@ class RemovalNotices:
         event = decode_event_untrusted(events[0], verify=False)  # verified when it was ingested
         if any(isinstance(op, Remove | SetRoles) for op in event.ops):
             self._revoker = peer
-        if membership_ops := extract_authority_ops(event):
+        # Nothing has validated a pending event. Only the clock can check an entry, or detect a backdated fork.
+        is_new = event.header.prev is not None and event.header.seq > self._state.get_log_length(event.header.author)
+        if is_new and (membership_ops := extract_authority_ops(event)):
             authority = self._state.simulate_authority(event.header, *(op for _, op in membership_ops))
             if self._me in authority.former:
                 self._report_own_removal(authority.former[self._me], reaction)

@@ -102,16 +102,22 @@ class AutomaticCancels:
         """Discard the cached results, which depend on the causal past of each cancel."""
         self._justified.clear()
 
-    def is_justified(self, header: Header, op: Cancel, run: tuple[Header, Submit]) -> bool:
-        """Return whether a concurrency group or a schedule requires this cancel of `run`."""
+    def is_justified(self, header: Header, op: Cancel, run: tuple[Header, Submit], *, is_ungrouped: bool) -> bool:
+        """Return whether a concurrency group or a schedule requires this cancel of `run`.
+
+        `is_ungrouped` means that the target has no group in the run. The index cannot tell, because it also has the
+        expansions that were not accepted, which anyone can write.
+        """
         horizon, is_partial = self._clock.horizon, self._clock.partial_snapshot is not None
         if run[0].lamport <= horizon.lamport and (not is_partial or horizon.covers(header)):
             return True  # the justifying event may have been pruned
+        if self._is_replaced_by_schedule(header, run[1]):
+            return True
+        if is_ungrouped:
+            return False
         key = header.cid, op.run, op.task
         if key not in self._justified:
-            self._justified[key] = self._is_replaced_by_schedule(header, run[1]) or self._is_required_by_group(
-                header, op, run[0]
-            )
+            self._justified[key] = self._is_required_by_group(header, op, run[0])
         return self._justified[key]
 
     def _is_required_by_group(self, header: Header, op: Cancel, submission: Header) -> bool:

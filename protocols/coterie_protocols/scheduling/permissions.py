@@ -39,12 +39,14 @@ class RunPermissions:
             return None
         return self._registrations.get_registrar(op.trigger_key.workflow, header.lamport, authority)
 
-    def may_cancel(self, header: Header, op: Cancel, run: tuple[Header, Submit], authority: Authority) -> bool:
+    def may_cancel(
+        self, header: Header, op: Cancel, run: tuple[Header, Submit], authority: Authority, *, is_ungrouped: bool
+    ) -> bool:
         """Return whether a cancel is effective, assuming that its author has the required role."""
         return (
             not authority.uses_current_rules(header)
             or authority.had_role(header, "admin")
             or get_vouched_person(header, op, authority) is not None
             or header.author in self.get_owners(*run, authority)
-            or self.automatic_cancels.is_justified(header, op, run)
+            or self.automatic_cancels.is_justified(header, op, run, is_ungrouped=is_ungrouped)
         )

@@ -302,7 +302,9 @@ class RunTasks(RunRecords):
         has_role = authority.had_role(header, "submit") or (bool(op.task) and authority.had_role(header, "work"))
         if self.submission is None or not has_role:
             return False
-        return self._permissions.may_cancel(header, op, (self.submission.header, self.submission.op), authority)
+        target = self.specs.get(op.task) or self.deferred.get(op.task) if op.task else self.submission.op
+        run, is_ungrouped = (self.submission.header, self.submission.op), target is not None and target.group is None
+        return self._permissions.may_cancel(header, op, run, authority, is_ungrouped=is_ungrouped)
 
     def _get_matrix(self, job: str, authority: Authority) -> MatrixState:
         """Return the state that the tasks of a job share."""

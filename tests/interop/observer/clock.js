@@ -226,7 +226,7 @@ export function shortTip ({ author, seq, cid }) {
 /** Whether an event is `last` or an earlier event by the same author; `null` precedes every event. */
 export function isUpTo (clock, event, last) {
   let each = last === null ? undefined : clock.events.get(last)
-  if (each !== undefined && !clock.isForked(event.author)) return event.seq <= each.seq
+  if (each !== undefined && (event.coterie === null || !clock.isForked(event.author))) return event.seq <= each.seq
   while (each !== undefined && each.seq > event.seq) each = clock.events.get(each.prev)
   return each?.cid === event.cid
 }
@@ -241,7 +241,7 @@ function before (event) {
 
 /** Orders by (`lamport`, CID string), ascending. */
 export function inOrder (one, other) {
-  return one.lamport - other.lamport || compareTexts(one.cid, other.cid)
+  return one.lamport - other.lamport || (other.coterie === null) - (one.coterie === null) || compareTexts(one.cid, other.cid)
 }
 
 function newestFirst (one, other) {

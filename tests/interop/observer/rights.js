@@ -17,15 +17,15 @@ export function selectValidRegistrations (registrations, state) {
   return counting
 }
 
-/** Whether a cancel from a member with the required role is valid; `submission` is the run's submission. */
-export function mayCancel (cancel, submission, state) {
+/** Whether a cancel from a member with the required role is valid; `submission` is the run's submission, and `target` that or the task. */
+export function mayCancel (cancel, submission, target, state) {
   const { author } = cancel.event
   return isFreeToAll(cancel.event, state) || submission.event.lamport <= state.clock.cut.lamport || author === submission.event.author || author === registrarOf(submission, state) ||
-    isForNextTick(cancel, submission) || isSuperseded(cancel, submission, state)
+    isForNextTick(cancel, submission) || (Boolean(target.group) && isSuperseded(cancel, submission, state))
 }
 
 function isFreeToAll (event, state) {
-  return state.rulesFrom === null || event.lamport <= state.rulesFrom || state.allows(event, 'admin')
+  return state.rulesFrom === null || (state.rulesFrom > 1 && event.lamport <= state.rulesFrom) || state.allows(event, 'admin')
 }
 
 function registrarOf ({ occasion, event }, state) {

@@ -161,7 +161,7 @@ class Run {
     const isOfRun = cancel.task === ''
     if (!isOfRun && cancel.task !== task.id) return false
     if (!state.allows(cancel.event, 'submit') && (isOfRun || !state.allows(cancel.event, 'work'))) return false
-    if (!mayCancel(cancel, this.submission, state)) return false
+    if (!mayCancel(cancel, this.submission, isOfRun ? this.submission : task, state)) return false
     return !cancel.waiting || !(isOfRun ? this.tasks : [task]).some(hasStarted)
   }
 }

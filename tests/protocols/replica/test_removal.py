@@ -1,9 +1,11 @@
 """Tests that a replica removes members, sends removal notices, and handles its own removal."""
 
+from dataclasses import replace
+
 import pytest
 
 from coterie_protocols.clock.genesis_and_join import issue_certificate
-from coterie_protocols.clock.ops import Claim, RecoveryKey, Remove, SetRoles, SetSuccessor
+from coterie_protocols.clock.ops import Claim, Genesis, Join, RecoveryKey, Remove, SetRoles, SetSuccessor
 from coterie_protocols.effects import Effect, LocalPeerRemoved, MembershipRejected, Reply, SendRemovalNotice, StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
@@ -160,6 +162,38 @@ def test_unauthorized_removal_is_ignored() -> None:
     stage = ReplicaHarness(pen, ANNA, known=initial_events)
     stage.connect(BEN)
     assert not of(stage.deliver_events(pen.remove(BEN, ANNA), by=BEN), LocalPeerRemoved)
+
+
+@pytest.mark.parametrize("is_genesis", [True, False], ids=["second genesis", "forged certificate"])
+def test_an_entry_that_cannot_be_validated_is_no_removal_notice(is_genesis: bool) -> None:
+    pen = build_coterie()
+    stage = ReplicaHarness(pen, BEN)
+    stage.connect(CARL)
+    forged = replace(pen.certificate(DORA, ("admin",), expires_ms=2_000), signature=bytes(64))
+    entry = Genesis("other", bytes(16)) if is_genesis else Join(forged, bytes(64), "other", (), 0)
+    event = pen.write(DORA, entry, Remove(key(BEN).peer_id, 0, None), parents=[pen.write(FOUNDER)])
+    assert not of(stage.deliver_events(event, by=CARL), LocalPeerRemoved)
+
+
+def test_a_demoted_admins_backdated_event_is_no_removal_notice() -> None:
+    pen = build_coterie()
+    pen.write(ANNA)
+    pen.set_roles(FOUNDER, ANNA, "observe")
+    stage = ReplicaHarness(pen, CARL)
+    stage.connect(ANNA)
+    event = pen.remove(ANNA, CARL, parents=[pen.write(FOUNDER)], prev=pen.entries[ANNA])
+    assert not of(stage.deliver_events(event, by=ANNA), LocalPeerRemoved)
+
+
+def test_an_admin_with_a_forked_log_can_leave() -> None:
+    pen = EventBuilder()
+    pen.join(CARL)
+    pen.write(FOUNDER, time_ms=2_000)
+    pen.write(FOUNDER, prev=pen.genesis)
+    pen.set_roles(FOUNDER, CARL, "admin")
+    stage = ReplicaHarness(pen, FOUNDER)
+    stage.connect(CARL)
+    assert answer(remove(stage, FOUNDER)) is None
 
 
 def test_removed_machine_stops_working_and_ignores_messages() -> None:

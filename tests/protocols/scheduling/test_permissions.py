@@ -6,7 +6,7 @@ from coterie_protocols.clock.ops import Cancel, Register, TriggerKey, Unregister
 from coterie_protocols.effects import Effect, Reply
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.stimuli import RegistrationChanged, RunCancelled
-from protocols.builders import key, register, run_of, submit
+from protocols.builders import cancel, expand, key, register, run_of, spec, submit
 from protocols.replica_harness import ReplicaHarness, of, untimed
 from protocols.right_vectors import ANNA, BEN, BREAKING, FOUNDER, build_coterie
 
@@ -58,6 +58,16 @@ def test_name_registered_by_another_member_is_rejected_with_a_hint(op: Register 
     assert error.message == "the workflow 'nightly' was registered by peer 2"
     assert ("--name NAME" in (error.hint or "")) == isinstance(op, Register)
     assert get_reply(stage.handle(RegistrationChanged(2, register("mine")))).error is None
+
+
+def test_a_false_expansion_gives_no_right_to_cancel_a_job() -> None:
+    pen = build_coterie()
+    submission = pen.write(ANNA, submit())
+    run = run_of(submission)
+    pen.write(BEN, expand(run, submission, spec("t", group=BREAKING), spec("u", group=BREAKING)))
+    pen.write(BEN, cancel(run, "t"))
+    state = ReplicaHarness(pen, FOUNDER).replica.state
+    assert [item.get_cancel_op(state.authority, "t") for item in state.runs] == [None]
 
 
 def test_legacy_coterie_has_no_ownership_checks() -> None:
