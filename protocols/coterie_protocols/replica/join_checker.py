@@ -111,8 +111,9 @@ class JoinChecker:
             reaction.effects.append(Send(header.author, encode_message(JoinRejected(reason))))
 
     def write_witnesses(self, reaction: Reaction) -> None:
-        """Write witnesses for the entries that this peer admitted."""
-        unwitnessed = [cid for cid in self._admitted if not self._credentials.has_witness(cid)]
+        """Write witnesses for the entries that this peer admitted, except those that the clock then rejected."""
+        inserted = filter(self._clock.has_event, dict.fromkeys(self._admitted))  # a frame can repeat an entry
+        unwitnessed = [cid for cid in inserted if not self._credentials.has_witness(cid)]
         self._admitted.clear()
         for start in range(0, len(unwitnessed), PARENTS_MAX):
             self._event_log.write_witness(unwitnessed[start : start + PARENTS_MAX], reaction)

@@ -1,12 +1,13 @@
 """Tests for which joining peers a member admits or rejects. Each member decides on its own."""
 
 from collections import deque
+from dataclasses import replace
 
 import pytest
 
-from coterie_protocols.clock.event import Event, shorten_frontier
+from coterie_protocols.clock.event import Event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.clock.ops import Join, Rules
-from coterie_protocols.effects import Effect, Save, Send, SendEvents
+from coterie_protocols.effects import Disconnect, Effect, Save, Send, SendEvents
 from coterie_protocols.replica.credentials import NON_MEMBER_EVENTS_MAX
 from coterie_protocols.stimuli import HandshakeCompleted, PeerConnected
 from coterie_protocols.sync.message_encoding import encode_message
@@ -257,3 +258,21 @@ def written(stage: ReplicaHarness, kind: type[Rules | Join]) -> list[object]:
     """Return the ops of one kind in the peer's own log."""
     own_events = [event for event in stage.saved.values() if event.header.author == stage.peer]
     return [op for event in own_events for op in event.ops if isinstance(op, kind)]
+
+
+def test_a_forged_entry_closes_only_its_own_connection() -> None:
+    pen = EventBuilder()
+    forged = pen.join_with(2, replace(pen.certificate(INVITE), signature=bytes(64)), INVITE)
+    pen.events.remove(forged)
+    member = ReplicaHarness(pen, 1)
+    effects = member.frame(2, encode_message(Events((forged.data,))))
+    assert [effect.peer for effect in of(effects, Disconnect)] == [key(2).peer_id]
+    assert not of(effects, Save)
+
+
+def test_an_entry_that_is_sent_twice_gets_a_valid_witness() -> None:
+    pen = EventBuilder()
+    entry = make_entry(pen, 2)
+    effects = ReplicaHarness(pen, 1).frame(2, encode_message(Events((entry.data, entry.data))))
+    saved = [decode_event_untrusted(effect.event.data) for effect in of(effects, Save)]
+    assert [cid for event in saved for cid in event.header.parents].count(entry.cid) == 1
