@@ -22,6 +22,8 @@ from coterie_protocols.sync.messages import QUEUED, MemberUsage
 TaskKey = tuple[RunId, str]
 ClaimPrecedence = tuple[float, ...]
 POSITION_BYTES: Final = 6
+PASSED_OVER_S_MAX: Final = 600.0
+"""How long a member may be passed over for members that run as many tasks, as all do on a machine with one slot."""
 NO_RUNNING_TASKS: Final[Mapping[PeerId, int]] = {}
 
 
@@ -79,8 +81,8 @@ class OpenTasks:
     """The tasks that this peer may claim.
 
     Among the due tasks, those of the member with the fewest tasks running here go first, so that one member cannot
-    starve the others. A member's tasks are ordered by priority. At equal priority, tasks for which this peer is the
-    nearest candidate go first.
+    starve the others. Among equals, a member that has been passed over for too long is next. Otherwise, tasks are
+    ordered by priority. At equal priority, tasks for which this peer is the nearest candidate go first.
     """
 
     def __init__(self, limits: MemberLimits) -> None:
@@ -92,6 +94,7 @@ class OpenTasks:
         self._admitted: Counter[PeerId] = Counter()
         self._waiting: dict[TaskKey, OpenTask] = {}
         self._ready: dict[PeerId, _ReadyQueues] = {}
+        self._passed_over_since: dict[PeerId, float] = {}
 
     def __iter__(self) -> Iterator[OpenTask]:
         return iter(self._open_tasks.values())
@@ -173,7 +176,12 @@ class OpenTasks:
         if candidate is None:
             return None
         self.remove(candidate[1].key)
+        self.record_turn(candidate[1].member)
         return candidate[1]
+
+    def record_turn(self, member: PeerId) -> None:
+        """Record that one of a member's tasks was chosen."""
+        self._passed_over_since.pop(member, None)
 
     def peek_due(
         self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int]
@@ -186,11 +194,14 @@ class OpenTasks:
                 queue.push(item.key, item.priority, self._get_position(item), item.opens_at)
                 del self._waiting[item.key]
         candidates: list[tuple[ClaimPrecedence, OpenTask]] = []
-        for member, queue in self._get_runnable_queues(running):
+        runnable = list(self._get_runnable_queues(running))
+        self._passed_over_since = {member: self._passed_over_since.get(member, now) for member, _ in runnable}
+        for member, queue in runnable:
             queue.age(now)
             first = queue.peek()
             is_fallback = queue is self._ready[member].fallback
-            precedence = (running.get(member, 0), first.aged, is_fallback, first.lamport)
+            turn = min(self._passed_over_since[member] + PASSED_OVER_S_MAX, now)
+            precedence = (running.get(member, 0), turn, first.aged, is_fallback, first.lamport)
             candidates.append((precedence, self._open_tasks[first.task]))
         return min(candidates, key=lambda item: item[0], default=None)
 

@@ -180,6 +180,8 @@ class WorkerTaskQueues:
         if not candidates:
             return None
         _, open_task = min(candidates, key=lambda candidate: candidate[0])
+        for queue in queues:
+            queue.record_turn(open_task.member)
         self.remove(open_task.key)
         self.chosen[(*open_task.key, open_task.attempt)] = worker
         return open_task

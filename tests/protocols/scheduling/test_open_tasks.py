@@ -8,6 +8,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.priority_queue import AGING_S
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.settings import MemberLimits
+from coterie_protocols.scheduling.workers import LocalWorkers, WorkerTaskQueues
 from coterie_protocols.sync.messages import MemberUsage
 from protocols.builders import key
 
@@ -150,3 +151,22 @@ def test_tasks_over_the_queue_limit_are_admitted_later_in_order() -> None:
     assert queue.get((RUN, "e")) is None
     assert [entry.key[1] for entry in queue.waiting] == ["d", "mine"]
     assert queue.pop_due(5.0, due, {}) == open_task("d", by=BEA, opens_at=5.0)
+
+
+def test_urgent_tasks_cannot_starve_another_member_on_one_slot() -> None:
+    flood = [open_task(str(number), by=BEA, priority=0.0) for number in range(30)]
+    queue = open_tasks(*flood, open_task("of chris", by=CHRIS, lamport=9))
+    due = {task.key: 0.0 for task in queue}
+    taken = [queue.pop_due(60.0 * minute, due) for minute in range(13)]
+    assert [task and task.member for task in taken] == [*[BEA] * 11, CHRIS, BEA]
+
+
+def test_urgent_tasks_cannot_starve_another_member_on_one_worker() -> None:
+    queues = WorkerTaskQueues(MemberLimits(ME), LocalWorkers())
+    queues.local.waiting[1] = frozenset({"a", "b"})
+    for number in range(30):
+        queues.add(replace(open_task(str(number), by=BEA, priority=0.0), tags=frozenset({"a"})))
+        queues.add(replace(open_task(f"{number} of chris", by=CHRIS), tags=frozenset({"b"})))
+    due = {task.key: 0.0 for task in queues}
+    taken = [queues.pop_due(1, 60.0 * minute, due, {}) for minute in range(13)]
+    assert [task and task.member for task in taken] == [*[BEA] * 11, CHRIS, BEA]
