@@ -26,7 +26,7 @@ from contracts.network_contract import poll_until
 from coterie.network import composition
 from coterie.network.addresses import Multiaddr, PeerInfo
 from coterie.network.connections.neighbors import Neighbors
-from coterie.network.discovery import dht
+from coterie.network.discovery import dht, kad_lookups
 from coterie.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL, DhtDiscovery
 from coterie.network.discovery.kademlia import KadKind, KadMessage
 from coterie.network.report import Reporters
@@ -55,6 +55,12 @@ def fast_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the intervals between discovery rounds."""
     for name in ("RETRY_BASE_S", "RETRY_CAP_S", "ROUND_INTERVAL_S", "CHECK_INTERVAL_S"):
         monkeypatch.setattr(dht, name, 0.05)
+
+
+@pytest.fixture
+def inbound_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat a node that connects to the member as one that the member has dialed."""
+    monkeypatch.setattr(kad_lookups, "_was_dialed", lambda session: True)
 
 
 def make_settings(node: str = UNREACHABLE_NODE) -> NetworkSettings:
@@ -123,6 +129,7 @@ class FixedReplyNode(DhtNode):
         return KadMessage(request.kind, request.key, self.fixed_peers, self.fixed_peers)
 
 
+@pytest.mark.usefixtures("inbound_nodes")
 async def test_local_addresses_from_the_public_dht_are_not_dialed(fast_rounds: None) -> None:
     """No local DHT node is configured, so the connected node counts as part of the public DHT."""
     settings = replace(SETTINGS, public=True)
@@ -136,6 +143,7 @@ async def test_local_addresses_from_the_public_dht_are_not_dialed(fast_rounds: N
         assert local_peer.stimuli == []
 
 
+@pytest.mark.usefixtures("inbound_nodes")
 async def test_stale_or_false_provider_records_are_harmless(fast_rounds: None) -> None:
     async with open_hostile_peer(3) as node, open_libp2p_node(4, replace(SETTINGS, coterie=Cid("another"))) as other:
         stale_providers = [
@@ -165,6 +173,7 @@ class AddresslessProviderNode(FixedReplyNode):
         return KadMessage(request.kind, request.key, matches)
 
 
+@pytest.mark.usefixtures("inbound_nodes")
 async def test_provider_without_addresses_is_looked_up_by_peer_id(fast_rounds: None) -> None:
     async with (
         open_hostile_peer(3) as node,
@@ -177,6 +186,7 @@ async def test_provider_without_addresses_is_looked_up_by_peer_id(fast_rounds: N
         await wait_until_connected(local, remote)
 
 
+@pytest.mark.usefixtures("inbound_nodes")
 async def test_both_rendezvous_keys_are_used_around_an_epoch_boundary(
     fast_rounds: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -337,3 +347,25 @@ async def test_referrals_are_followed_and_remembered_only_on_the_public_network(
             async with open_libp2p_node(2, make_settings(UNREACHABLE_NODE), store) as restarted:
                 restarted.non_members.add(other.peer)
                 await poll_until(lambda: bool(other_node.requests))
+
+
+async def test_a_stranger_that_connects_is_not_used_as_a_node(fast_rounds: None) -> None:
+    async with open_hostile_peer(1, listen=LOOPBACK) as node, open_hostile_peer(3) as stranger:
+        own_node, strangers_node = DhtNode(node.host, LOCAL_PROTOCOL), DhtNode(stranger.host, LOCAL_PROTOCOL)
+        async with open_libp2p_node(2, make_settings(format_address(node))) as member:
+            member.non_members |= {node.peer, stranger.peer}
+            await stranger.dial(member)
+            await poll_until(lambda: stranger.peer in member.network.connected())
+            count = len(own_node.requests)
+            await poll_until(lambda: len(own_node.requests) >= count + 6)
+            assert stranger.peer in member.network.connected()
+            assert not strangers_node.requests
+
+
+async def test_a_node_that_is_configured_by_name_is_used_once_it_is_dialed(fast_rounds: None) -> None:
+    async with open_hostile_peer(1, listen=LOOPBACK) as node:
+        dht_node = DhtNode(node.host, PROTOCOL)
+        settings = make_settings(format_address(node).replace("/ip4/127.0.0.1/", "/dns4/localhost/"))
+        async with open_libp2p_node(2, settings) as member:
+            member.non_members.add(node.peer)
+            await poll_until(lambda: bool(dht_node.requests))

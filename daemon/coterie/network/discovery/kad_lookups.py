@@ -212,12 +212,19 @@ class DhtLookups:
         ]
 
     def _get_connected_non_members(self) -> list[PeerInfo]:
-        """Return the connected non-members, which are likely to be DHT bootstrap nodes."""
+        """Return the non-members that this peer has dialed, which are likely to be DHT bootstrap nodes.
+
+        A query reveals the rendezvous key, and so the addresses of all members. A stranger must not get it by dialing.
+        """
         return [
             PeerInfo(candidate.peer, ())
             for candidate in self._node.connections
-            if not self._node.is_member(candidate.peer)
+            if not self._node.is_member(candidate.peer) and _was_dialed(candidate)
         ]
+
+
+def _was_dialed(session: PeerSession) -> bool:
+    return any(link.connection.muxed_conn.is_initiator for link in session.links)
 
 
 def is_lan_dht(settings: NetworkSettings) -> bool:
