@@ -304,12 +304,16 @@ class BlobFetcher:
         await self._store(download.cid, download.stream(peers), download.position, member)
 
     async def _store(self, cid: Cid, chunks: AsyncGenerator[bytes], offset: int, member: PeerId | None) -> None:
-        with self.quotas.open_reservation(member) as reservation:
-            if offset:
-                reservation.add(offset)
-            async with aclosing(chunks), aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
-                await self._blobs.receive(cid, tracked_chunks, offset)
-            reservation.commit(cid)
+        self.quotas.charge_partial(self._blobs, cid, None)  # the reservation covers the file during the download
+        try:
+            with self.quotas.open_reservation(member) as reservation:
+                if offset:
+                    reservation.add(offset)
+                async with aclosing(chunks), aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
+                    await self._blobs.receive(cid, tracked_chunks, offset)
+                reservation.commit(cid)
+        finally:
+            self.quotas.charge_partial(self._blobs, cid, member)
 
     async def _track_progress(
         self, chunks: AsyncIterator[bytes], reservation: QuotaReservation

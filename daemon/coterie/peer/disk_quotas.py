@@ -58,6 +58,7 @@ class DiskQuotas:
         rows = self._db.execute("SELECT member, sum(size) FROM kept GROUP BY member")
         self._stored = Counter({PeerId(member): int(size) for member, size in rows})
         self._reserved: Counter[PeerId] = Counter()
+        self._partial: dict[Cid, tuple[PeerId, int]] = {}
         self._directory = file.parent
         self._default_bytes_max = self._measure_default()
         self._token: trio.lowlevel.TrioToken | None = None
@@ -79,7 +80,9 @@ class DiskQuotas:
 
     def get_usage(self, member: PeerId) -> int:
         """Return the bytes that count against a member's quota."""
-        return self._stored[member] + self._reserved[member] + self._event_bytes(member)
+        with self._lock:
+            partial_bytes = sum(size for owner, size in self._partial.values() if owner == member)
+        return self._stored[member] + self._reserved[member] + partial_bytes + self._event_bytes(member)
 
     def get_all_usage(self) -> dict[PeerId, int]:
         """Return the usage of each member that has data stored on this machine, largest first."""
@@ -123,6 +126,17 @@ class DiskQuotas:
         """Charge a member for a blob that is already stored, even if that exceeds its quota."""
         if member not in (None, self._me):
             self.charge(blob, member, blobs.get_size(blob))
+
+    def charge_partial(self, blobs: Blobs, blob: Cid, member: PeerId | None) -> None:
+        """Charge a member for what remains of a download, until the store deletes that file or the daemon restarts."""
+        with self._lock:
+            owners = {cid: owner for cid, (owner, _) in self._partial.items()} | {blob: member}
+            previous, self._partial = self._partial, {}
+            for cid, owner in owners.items():
+                if owner is not None and owner != self._me and (size := blobs.get_partial_size(cid)):
+                    self._partial[cid] = owner, size
+            if self._partial != previous:
+                self._notify()
 
     def reserve(self, member: PeerId, size: int) -> None:
         """Reserve space for incoming bytes. Raise QuotaExceeded if they do not fit."""

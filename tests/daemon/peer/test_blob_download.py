@@ -8,19 +8,25 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 import trio
 
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.monitoring.notifications.summarizer import RunDetails
 from coterie.peer import blob_download
 from coterie.peer.blob_download import HEAD_BYTES
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.disk_quotas import DiskQuotas
 from coterie.peer.fetch_server import create_fetch_handler
 from coterie.ports.blobs import StoredBlob
 from coterie.ports.network import Unreachable
 from coterie.store.blobs import BlobStore
 from coterie.store.blobs.partial_files import RETAINED_BYTES_MIN, RETAINED_FILES_MAX
 from coterie.store.blobs.source_chunks import StoredSourceChunks
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater
 from coterie_protocols.formats.chunk_list import decode_chunk_list_untrusted, encode_chunk_list
@@ -256,3 +262,31 @@ async def test_nearby_member_is_awaited_only_for_a_large_download(
     assert harness.first.sent_bytes < len(NEW) / 5
     assert harness.second.sent_bytes >= (0 if is_warm else len(NEW))
     assert (cid in harness.second.awaited) != is_warm
+
+
+def limit_quota(harness: Harness, bytes_max: int) -> DiskQuotas:
+    quotas = harness.fetcher.quotas = DiskQuotas(harness.directory / "room.db", ME, bytes_max, lambda member: 0)
+    return quotas
+
+
+async def test_interrupted_downloads_count_toward_the_quota(harness: Harness) -> None:
+    quotas, cid = limit_quota(harness, len(NEW)), harness.publish(NEW)
+    harness.first.bytes_max, harness.second.bytes_max = 2 * MIB, 0
+    with pytest.raises(TryLater):
+        await harness.fetcher.require((cid,), (FIRST,), member=FIRST)
+    assert quotas.get_usage(FIRST) == harness.blobs.get_partial_size(cid) > 0
+    harness.first.bytes_max = 2**30
+    await harness.fetcher.require((cid,), (FIRST,), member=FIRST)
+    assert quotas.get_usage(FIRST) == len(NEW)
+
+
+async def test_reading_a_plan_or_a_registration_does_not_bypass_the_quota(harness: Harness) -> None:
+    limit_quota(harness, 100)
+    cid, unused = harness.publish(bytes(1000)), cast(Any, None)
+    record: Any = SimpleNamespace(op=SimpleNamespace(plan=cid, workflow=cid), header=SimpleNamespace(author=FIRST))
+    runs: Any = {"run": SimpleNamespace(submission=record)}
+    await RunDetails(runs, harness.blobs, harness.fetcher, str).fetch_commit(RunId("run"))
+    assert not harness.blobs.has(cid)
+    with pytest.raises(TryLater, match="no room"):
+        await WorkflowRegistry(unused, harness.blobs, harness.fetcher, unused, unused).fetch_workflow(record)
+    assert not harness.blobs.has(cid)

@@ -63,7 +63,8 @@ class RunRowBuilder:
             async with limiter:
                 entry.fetch_plan_at = now + PLAN_RETRY_S
                 with suppress(UserError):  # the row has no commit until a member with the plan is reachable
-                    await self._service.blob_fetcher.require((entry.plan,), (entry.origin.submitter,))
+                    submitter = entry.origin.submitter
+                    await self._service.blob_fetcher.require((entry.plan,), (submitter,), member=submitter)
 
         with trio.move_on_after(WAIT_S):
             async with trio.open_nursery() as nursery:

@@ -22,6 +22,7 @@ from coterie.cluster.triggers.registered_repositories import (
 from coterie.cluster.triggers.views import InputsView, InputView, RegistrationView, ScheduleView
 from coterie.formats.short_names import matches_path
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.disk_quotas import QuotaExceeded
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_sources import RemoteFinder
@@ -29,7 +30,7 @@ from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, Unregister, get_referenced_blobs
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, NotFound, UserError, format_truncated_list
+from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError, format_truncated_list
 from coterie_protocols.scheduling.cron import find_next_time
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
@@ -194,8 +195,11 @@ class WorkflowRegistry:
 
     async def fetch_workflow(self, registration: Registration) -> RegisteredWorkflow:
         """Read a registered workflow, fetching its blob if necessary. May raise UserError or BadMessage."""
-        cid = registration.op.workflow
-        await self._blob_fetcher.require((cid,), (registration.header.author,))
+        cid, author = registration.op.workflow, registration.header.author
+        try:
+            await self._blob_fetcher.require((cid,), (author,), member=author)
+        except QuotaExceeded as error:  # callers skip a workflow that is unavailable, and serve the others
+            raise TryLater("this machine has no room for the registered workflow", error.hint) from None
         return read_registration(self._blobs, cid)
 
     async def fetch_listener(self, registration: Registration) -> Listener:

@@ -195,8 +195,8 @@ class RelayServer:
 
     async def _read_plan(self, run: Run) -> Submission:
         assert run.submission is not None
-        op = run.submission.op
-        await self.blob_fetcher.require((op.plan,), (run.submission.header.author,))
+        op, author = run.submission.op, run.submission.header.author
+        await self.blob_fetcher.require((op.plan,), (author,), member=author)
         return self.plans.read(op.plan).submission
 
     @asynccontextmanager

@@ -65,8 +65,9 @@ class RunDetails:
         run = self.runs.get(id_)
         if run is None or run.submission is None:
             return CommitInfo()
+        author = run.submission.header.author
         with trio.move_on_after(LOG_WAIT_S), suppress(UserError):
-            await self.blob_fetcher.require((run.submission.op.plan,), (run.submission.header.author,))
+            await self.blob_fetcher.require((run.submission.op.plan,), (author,), member=author)
         return read_commit(self.blobs, run.submission.op.plan)
 
 
