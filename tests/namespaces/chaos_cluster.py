@@ -12,7 +12,7 @@ from typing import Final
 
 from coterie.app.init_and_join import init_coterie, join
 from coterie.system.wall_clock import unix_ms
-from namespaces.chaos_history import Pause
+from namespaces.chaos_history import Disruption, Pause
 from namespaces.lab import Lab, Machine
 from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, until
 
@@ -36,7 +36,7 @@ Fault = Callable[[Node], AbstractContextManager[None]]
 
 
 class ChaosCluster:
-    """Three voters on one switch. `applied_faults` has the kind and the node of each fault so far."""
+    """Three voters on one switch."""
 
     def __init__(self, lab: Lab, directory: Path, settings: Mapping[str, object] | None = None) -> None:
         self.switch = lab.switch("office", "192.168.9.0/24")
@@ -48,13 +48,18 @@ class ChaosCluster:
         ]
         self.peers: dict[str, str] = {}
         self.pauses: list[Pause] = []
-        self.applied_faults: list[tuple[str, str]] = []
+        self.disruptions: list[Disruption] = []
         self.faults: Mapping[str, Fault] = {
             "isolate": self._isolate,
             "cut link": self._cut_link,
             "pause": self._pause,
             "kill": self._kill,
         }
+
+    @property
+    def applied_faults(self) -> list[tuple[str, str]]:
+        """The kind and the node of each fault so far."""
+        return [(kind, name) for disruption in self.disruptions for name, kind in disruption.kinds.items()]
 
     @contextmanager
     def running(self) -> Generator[None]:
@@ -101,12 +106,14 @@ class ChaosCluster:
         rng, deadline = Random(f"{seed}/faults"), time.monotonic() + duration_s
         kinds: list[str] = []
         while time.monotonic() < deadline:
+            applied, start = dict[str, str](), unix_ms() / 1000
             with ExitStack() as active:
                 for node in rng.sample(self.nodes, rng.choice((1, 1, 2))):
                     kinds = kinds or rng.sample(list(faults), len(faults))
-                    self.applied_faults.append((kind := kinds.pop(), node.name))
-                    active.enter_context(faults[kind](node))
+                    applied[node.name] = kinds.pop()
+                    active.enter_context(faults[applied[node.name]](node))
                 time.sleep(rng.uniform(fault_s_max / 4, fault_s_max))
+            self.disruptions.append(Disruption(applied, start, unix_ms() / 1000))
             time.sleep(rng.uniform(0, fault_s_max))
 
     @contextmanager

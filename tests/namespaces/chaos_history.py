@@ -46,6 +46,15 @@ class Pause:
     end: float
 
 
+@dataclass(frozen=True, slots=True)
+class Disruption:
+    """An interval with simultaneous faults. `kinds` maps each affected machine to the kind of its fault."""
+
+    kinds: Mapping[str, str]
+    start: float
+    end: float
+
+
 @dataclass(slots=True)
 class History:
     """Everything that happened. Runs are identified by number, because a lost response hides the ID."""

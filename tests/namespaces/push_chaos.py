@@ -56,7 +56,7 @@ class PushChaosTest:
 
     def __init__(self, lab: Lab, directory: Path, seed: int, cluster: ChaosCluster | None = None) -> None:
         self.cluster = cluster or ChaosCluster(lab, directory, SETTINGS)
-        self.history = PushHistory(pauses=self.cluster.pauses)
+        self.history = PushHistory(pauses=self.cluster.pauses, disruptions=self.cluster.disruptions)
         self._forge = lab.machine("forge", self.cluster.switch)
         self._seed, self._ledger, self._work = seed, directory / "ledger", WorkTree(directory / "app")
         self._ledger.touch()

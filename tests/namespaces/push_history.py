@@ -1,17 +1,19 @@
-"""Checks guarantees 1, 2, 4 and 5 for events of repositories (docs/finality.md) against the true order of pushes."""
+"""Checks the guarantees for events of repositories (docs/finality.md) against the true order of pushes."""
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any, Final
 
-from namespaces.chaos_history import Execution, Pause, was_paused
+from namespaces.chaos_history import Disruption, Execution, Pause, was_paused
 
 DEPLOYED_REF: Final = "main"
 CONTEXT_PREFIX: Final = "coterie: ship.yml / "
 COMMIT_STATES: Final = {"success": "success", "skipped": "success", "failure": "failure", "cancelled": "error"}
+RECONNECT_S_MAX: Final = 30.0
+"""How long a machine may take to reach a quorum again after a fault has ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +33,7 @@ class PushHistory:
     pushes: list[Push] = field(default_factory=list[Push])
     executions: list[Execution] = field(default_factory=list[Execution])
     pauses: list[Pause] = field(default_factory=list[Pause])
+    disruptions: list[Disruption] = field(default_factory=list[Disruption])
     runs: Sequence[Mapping[str, Any]] = ()
     statuses: dict[str, dict[str, str]] = field(default_factory=dict[str, dict[str, str]])
     """For each commit, the state of each context."""
@@ -38,7 +41,13 @@ class PushHistory:
 
 def find_push_violations(history: PushHistory) -> list[str]:
     """Return a description of each violated guarantee."""
-    return [*_check_deployments(history), *find_missing_runs(history), *find_wrong_statuses(history)]
+    return [
+        *_check_deployments(history),
+        *_check_overlaps(history),
+        *_check_one_run(history),
+        *find_missing_runs(history),
+        *find_wrong_statuses(history),
+    ]
 
 
 def _check_deployments(history: PushHistory) -> Iterator[str]:
@@ -67,6 +76,31 @@ def _check_deployments(history: PushHistory) -> Iterator[str]:
             yield f"a push was deployed twice: {deployment}"
         else:
             yield f"an earlier push was deployed after {pushes[matched[-1]]}: {deployment}"
+
+
+def _check_overlaps(history: PushHistory) -> Iterator[str]:
+    """Deployments of one group never overlap on running daemons."""
+    deployments = sorted((it for it in history.executions if it.job == "deploy"), key=lambda it: it.started_at)
+    for first, second in combinations(deployments, 2):
+        if first.last_seen_at > second.started_at and not any(was_paused(it, history.pauses) for it in (first, second)):
+            yield f"a deployment was still running when the next one started: {first} and {second}"
+
+
+def _check_one_run(history: PushHistory) -> Iterator[str]:
+    """Guarantee 3: the runs that start jobs with a quorum do not outnumber the pushes of their commit."""
+    runs = defaultdict[str, set[int]](set)
+    for build in history.executions:
+        if build.job == "build" and not any(_may_lack_quorum(build, it) for it in history.disruptions):
+            runs[build.value].add(build.run)
+            if len(runs[build.value]) > len(_find_positions(history.pushes, build)):
+                yield f"a second run of a push started although a quorum was reachable: {build}"
+
+
+def _may_lack_quorum(execution: Execution, disruption: Disruption) -> bool:
+    """Of three voters, one loses the quorum if it is cut off from both others, or if two faults combine."""
+    kinds = {machine: kind for machine, kind in disruption.kinds.items() if kind != "cut forge"}
+    is_affected = len(kinds) > 1 or kinds.get(execution.machine) not in (None, "cut link")
+    return is_affected and disruption.start <= execution.started_at <= disruption.end + RECONNECT_S_MAX
 
 
 def _find_positions(pushes: Sequence[Push], execution: Execution) -> list[int]:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from namespaces.chaos_history import Execution, Pause
+from namespaces.chaos_history import Disruption, Execution, Pause
 from namespaces.push_history import CONTEXT_PREFIX, Push, PushHistory, find_push_violations
 
 JOBS = ("build", "deploy")
@@ -52,8 +52,36 @@ def test_checker_accepts_correct_histories(pushed: str, executed: Sequence[tuple
     ],
 )
 def test_checker_detects_wrong_executions(pushed: str, executed: Sequence[tuple[str, int]], violation: str) -> None:
-    (description,) = find_push_violations(make_history(pushed, executed))
+    history = make_history(pushed, executed)
+    history.disruptions.append(Disruption({"anna": "isolate"}, 0.0, 300.0))  # this excuses only repeated builds
+    (description,) = find_push_violations(history)
     assert violation in description
+
+
+@pytest.mark.parametrize(
+    ("kinds", "end", "is_excused"),
+    [
+        ({"bert": "isolate"}, 60.0, True),
+        ({"anna": "cut link", "cleo": "kill"}, 60.0, True),
+        ({"bert": "isolate"}, 15.0, False),
+        ({"bert": "cut link"}, 60.0, False),
+        ({"cleo": "isolate", "bert": "cut forge"}, 60.0, False),
+    ],
+)
+def test_only_a_lost_quorum_excuses_a_second_run(kinds: dict[str, str], end: float, is_excused: bool) -> None:
+    history = make_history("a", [("a", 1)])
+    history.executions.append(Execution(2, "build", "bert", "a" * 40, 0, 50.0, 51.0))
+    history.disruptions.append(Disruption(kinds, 10.0, end))
+    assert ["a second run" in it for it in find_push_violations(history)] == ([] if is_excused else [True])
+
+
+def test_only_a_pause_excuses_overlapping_deployments() -> None:
+    history = make_history("ab", [("a", 1), ("b", 101)])
+    history.executions[1].last_seen_at = 101.5
+    (description,) = find_push_violations(history)
+    assert "still running" in description
+    history.pauses.append(Pause("anna", 2.0, 80.0))
+    assert find_push_violations(history) == []
 
 
 def test_deployment_of_a_paused_daemon_may_reach_its_step_late() -> None:

@@ -18,8 +18,10 @@ from coterie.forge.repositories.fork_approvals import find_request
 from coterie.forge.repositories.pull_requests import PullRequestSync
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.peer import event_streams
+from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.errors import TryLater
 from coterie_protocols.replica import partial_snapshots, pruning
+from coterie_protocols.replica.queries.transitions import TransitionQueries
 from coterie_protocols.scheduling import proposals
 from coterie_protocols.scheduling.chains import ChainIndex
 from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S, EXTENSIONS_MAX, ConfirmationGate
@@ -648,6 +650,15 @@ def test_without_ref_groups_an_earlier_commit_is_deployed_last(monkeypatch: pyte
     monkeypatch.setattr(proposals, "list_ref_groups", lambda *_: ())
     with pytest.raises(CheckFailed, match="after one of a later state"):
         simulate(_overtake_a_build, "staging", members=_IDLE_FOUNDER)
+
+
+def test_without_the_place_of_the_followed_run_an_earlier_commit_is_deployed_last(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert list_started(simulate(_overtake_a_build, "ci", "follower", members=_IDLE_FOUNDER), "deploy") == ["v2"]
+    monkeypatch.setattr(TransitionQueries, "locate_run", lambda *_: ForgeOrder())
+    with pytest.raises(CheckFailed, match="after one of a later state"):
+        simulate(_overtake_a_build, "ci", "follower", members=_IDLE_FOUNDER)
 
 
 def test_without_the_wait_for_confirmation_two_runs_start(monkeypatch: pytest.MonkeyPatch) -> None:
