@@ -1,6 +1,7 @@
 """No push runs on both the forge's Actions and the coterie while a workflow moves between them."""
 
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 import trio
@@ -14,9 +15,9 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.errors import TryLater, UserError
 from simulation.checkers import CheckFailed
 from simulation.delivery.forge import Outage
-from simulation.delivery.handover import apply_step, check_one_side, list_started, simulate_handover, switch_off
+from simulation.delivery.handover import OFF, apply_step, check_one_side, list_started, simulate_handover
 from simulation.delivery.world import World
-from simulation.faults import Partition
+from simulation.faults import LoseTail, Partition
 from simulation.launcher import do_nothing
 from simulation.swarm import Swarm, SwarmSettings
 from simulation.test_delivery import MEMBERS, TOPIC
@@ -33,11 +34,11 @@ def simulate(scene, *faults):
         check_one_side(world)
 
     world = World(Swarm(SwarmSettings(), MEMBERS, faults), ("founder", "a"), ("production",))
-    world.on_added = switch_off
+    world.initial_modes = OFF
     world.run(run_scene)
 
 
-@pytest.mark.parametrize("seed", [97, *mark_nightly(range(10))])
+@pytest.mark.parametrize("seed", [97, 928003, *mark_nightly(range(10))])
 def test_the_handover_survives_random_faults(seed):
     simulate_handover(seed)
 
@@ -97,6 +98,17 @@ def test_each_mechanism_is_needed(monkeypatch, scene, faults, mechanism, replace
         simulate(scene, *faults)
 
 
+@pytest.mark.parametrize("events", [1, 3, 5, 8, 1000])
+def test_no_backup_of_a_poller_has_the_repository_without_its_modes(events):
+    async def scene(world):
+        await world.swarm.until(CUT_OFF.from_s + 10)
+        world.forge.push()
+        await world.swarm.until(CUT_OFF.to_s)
+
+    cut_off = replace(CUT_OFF, side_a=frozenset({"a"}), side_b=frozenset({"founder", "b"}))
+    simulate(scene, cut_off, LoseTail("a", cut_off.from_s + 1, 1.0, events))
+
+
 def test_nothing_moves_while_the_forge_hides_its_workflows():
     async def scene(world):
         world.forge.outages = [Outage(404, 0, 1000, path="/actions/workflows")]
@@ -143,6 +155,6 @@ def test_the_first_run_of_an_open_pull_request_does_not_deploy_after_its_next_pu
         await world.swarm.wait_for_quiescence()
 
     monkeypatch.setattr(CatchUp, "_start", push_and_start)
-    world.on_added = switch_off
+    world.initial_modes = OFF
     world.run(scene)
     assert [world.forge.names[item.trigger.commit] for item in world.checker.starts if item.scope] == ["v2"]

@@ -13,7 +13,7 @@ from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.system.wall_clock import format_rfc3339
 from simulation.checkers import CheckFailed
 from simulation.delivery.forge import MAIN, Outage
-from simulation.delivery.handover import apply_step, switch_off
+from simulation.delivery.handover import OFF, apply_step
 from simulation.delivery.jobs import GENERATED, push_as_job
 from simulation.delivery.world import World
 from simulation.swarm import Swarm, SwarmSettings
@@ -87,6 +87,6 @@ def test_a_poller_that_cannot_list_the_workflows_hands_over(monkeypatch, status,
     if not fails_over:
         monkeypatch.setattr(repository_sync, "is_temporary", lambda _: False)
     world = World(Swarm(SwarmSettings(), MEMBERS), ("founder", "a"), ("production",))
-    world.on_added = switch_off
+    world.initial_modes = OFF
     world.run(scene)
     assert list_started(world, "build") == (["v1"] if fails_over else [])

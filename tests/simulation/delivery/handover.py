@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.workflow_modes import OTHERS, write_modes
+from coterie.cluster.workflow_modes import OTHERS
 from coterie.forge.migration.handover import Handover
 from coterie.forge.migration.state import fetch_state
 from coterie.peer.peer import Peer
@@ -50,7 +50,7 @@ def simulate_handover(seed: int) -> World:
         await swarm.wait_for_quiescence()
         check_one_side(world)
 
-    world.on_added, world.founders_tasks = switch_off, [administer]
+    world.initial_modes, world.founders_tasks = OFF, [administer]
     world.run(run_scene)
     return world
 
@@ -64,12 +64,6 @@ async def apply_step(world: World, step: Callable) -> None:
 
 def list_started(world: World) -> set[str]:
     return {start.trigger.commit for start in world.checker.starts}
-
-
-async def switch_off(world: World) -> None:
-    peer = world.swarm.machines["founder"].peer
-    for repository in peer.replica.coterie.repositories:
-        await write_modes(peer, repository.id, OFF)
 
 
 def check_one_side(world: World) -> None:

@@ -1,7 +1,7 @@
 """A swarm whose members poll the model forge."""
 
 import tempfile
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -15,7 +15,7 @@ from coterie.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.checkers import CheckFailed, require, require_none
 from simulation.delivery.daemon import APPROVAL_TASK, POLL_INTERVAL_S, RepositoryDaemon, replace_edges
-from simulation.delivery.forge import MAIN, Document, ModelForge
+from simulation.delivery.forge import MAIN, URL, Document, ModelForge
 from simulation.delivery.git import Mirror
 from simulation.delivery.invariants import DeliveryChecker
 from simulation.delivery.workflows import IGNORED, build_files
@@ -45,6 +45,8 @@ class World:
         self.mirrors = {name: Mirror(self.forge, name, build_files(workflows)) for name in swarm.machines}
         self.daemons: dict[str, RepositoryDaemon] = {}
         self.founders_tasks: list[Callable[[Peer], Awaitable[None]]] = []
+        self.initial_modes: Mapping[str, str] | None = None
+        """With these, the repository is added as `coterie repository migrate` adds it."""
         self.on_added: Callable[[World], Awaitable[None]] | None = None
 
     def run(self, scene: Callable[["World"], Awaitable[None]]) -> None:
@@ -53,6 +55,9 @@ class World:
         async def run_scene(swarm: Swarm) -> None:
             swarm.start(self.checker.watch_quorum)
             await swarm.until(3.0)
+            if self.initial_modes:
+                commands = self.daemons[self.pollers[0]].service.commands
+                await commands.add(URL, "", "token", None, None, initial_modes=self.initial_modes)
             for name in self.pollers:
                 await self.daemons[name].add_repository()
                 await trio.sleep(1.0)
