@@ -12,6 +12,7 @@ from typing import Final
 import pytest
 import trio
 
+from coterie.cli.workflow.status import has_yielded
 from coterie.cluster.runs.approvals import decide_approvals
 from coterie.forge.repositories import recorder
 from coterie.forge.repositories.fork_approvals import find_request
@@ -327,6 +328,15 @@ async def _overtake_a_build(world: World) -> None:
 
 def test_a_slow_run_does_not_deploy_over_a_later_commit() -> None:
     assert list_started(simulate(_overtake_a_build, "staging", members=_IDLE_FOUNDER), "deploy") == ["v2"]
+
+
+def test_commands_recognize_a_deployment_that_has_yielded() -> None:
+    async def scene(world: World) -> None:
+        await _overtake_a_build(world)
+        runs = world.swarm.machines["founder"].replica.runs
+        assert [has_yielded(runs.get_task(run, "deploy").reason) for run in runs.all] == [True, False]
+
+    simulate(scene, "staging", members=_IDLE_FOUNDER)
 
 
 def test_a_deployment_that_was_suspended_before_its_start_yields_to_a_later_one(

@@ -30,7 +30,7 @@ from coterie.cli.render.insights import (
 from coterie.cli.render.run_context import format_breakage
 from coterie.cli.workflow.paused_jobs import list_pauses
 from coterie.cli.workflow.repository_reports import select_repository
-from coterie.cli.workflow.status import fetch_row, format_rerun_command
+from coterie.cli.workflow.status import fetch_row, format_rerun_command, should_suggest_rerun
 from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.failures import find_errors
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
@@ -116,9 +116,8 @@ def suggest_next_call(run: RunDocument) -> str:
         )
     if failed:
         rerun_call = format_rerun_command(run) if "folder" in run else format_call("rerun", run=name)
-        return (
-            f"{format_call('get_logs', run=name, job=failed[0])} shows more lines; {rerun_call} reruns the failed jobs"
-        )
+        rerun = f"; {rerun_call} reruns the failed jobs" if should_suggest_rerun(run) else ""
+        return f"{format_call('get_logs', run=name, job=failed[0])} shows more lines{rerun}"
     if run["status"] == "success":
         return (
             f"{format_call('get_artifact', run=name)} lists artifacts; {format_call('get_logs', run=name)} "

@@ -123,13 +123,21 @@ def test_a_duplicate_leads_to_the_run_that_counts_instead_of_a_rerun(cli: Cli, f
         assert "rerun" not in result.out + result.err
 
 
-def test_no_rerun_is_suggested_if_a_later_event_has_won(cli: Cli, fake_daemon: FakeDaemon) -> None:
+@pytest.mark.parametrize(
+    "reason",
+    [
+        EVENT_LOST,
+        f"run {RUN} is newer and has already started deploy for a later state of its ref",
+        f"superseded by run {RUN} in concurrency group production",
+    ],
+)
+def test_no_rerun_is_suggested_if_a_later_event_has_won(cli: Cli, fake_daemon: FakeDaemon, reason: str) -> None:
     run = make_run_view(RUN_2)
-    job = replace(run.jobs[0], status="cancelled", reason=EVENT_LOST)
+    job = replace(run.jobs[0], status="cancelled", reason=reason)
     fake_daemon.run_views[RUN_2] = replace(run, status="cancelled", ended_at=run.submitted_at, jobs=(job,))
     for command in (("watch",), ("workflow", "status")):
         result = cli(*command, RUN_2)
-        assert "another member recorded" in result.out + result.err
+        assert reason[:12] in result.out + result.err
         assert "rerun" not in result.out + result.err
 
 

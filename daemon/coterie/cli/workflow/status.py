@@ -1,9 +1,11 @@
 """`coterie workflow status`: a run with its jobs, steps and annotations."""
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 from shlex import quote
+from typing import Final
 
 import click
 
@@ -60,8 +62,10 @@ from coterie.formats.documents import (
 )
 from coterie.formats.humanize import format_names
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import EVENT_LOST, classify, is_failed_job
+from coterie_protocols.results import EVENT_LOST, classify, is_failed_job, is_withdrawal
 
+_OVERTAKEN: Final = re.compile(r"\brun \w+ is newer and has already started ")
+"""The reason with which the voters refuse a protected job. A call puts the ID of the job in front."""
 STEPS_SHOWN = 50
 ANNOTATIONS_SHOWN = 20
 LINES_SHOWN = 5
@@ -381,7 +385,12 @@ def format_rerun_command(run: RunDocument) -> str:
 
 def should_suggest_rerun(run: RunDocument) -> bool:
     """Return False if a rerun would be refused, or would repeat or undo the deployment of a run that replaced this."""
-    return run.get("can_rerun", True) and all(job["reason"] != EVENT_LOST for job in run["jobs"])
+    return run.get("can_rerun", True) and not any(has_yielded(job["reason"]) for job in run["jobs"])
+
+
+def has_yielded(reason: str) -> bool:
+    """Return whether a job with this reason was cancelled because its run had become obsolete."""
+    return reason == EVENT_LOST or is_withdrawal(reason) or _OVERTAKEN.search(reason) is not None
 
 
 def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
@@ -397,7 +406,7 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
         hints.append(f"this run is a duplicate; see: coterie workflow status {shorten_run_id(counterpart)}")
     elif run["status"] in ("failure", "cancelled") and should_suggest_rerun(run):
         hints.append(f"rerun: {format_rerun_command(run)}")
-    if failed and run["ended_at"] and "folder" not in run and not counterpart and run.get("can_rerun", True):
+    if failed and run["ended_at"] and "folder" not in run and not counterpart and should_suggest_rerun(run):
         hints.append(f"debug: {format_rerun_command(run)} --debug")
     if hints:
         print()

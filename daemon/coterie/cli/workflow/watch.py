@@ -234,12 +234,11 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False,
     if document and (counterpart := document.get("duplicate_of")):
         print_message(f"this run is a duplicate; the run that counts is {shorten_run_id(counterpart)}")
         return watch_run(client, counterpart, as_json, final_only, until_final)
-    if document and not as_json and should_suggest_rerun(document):
-        if list_failed_jobs(document):
+    if document and not as_json:
+        if failed := list_failed_jobs(document):
             print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
-            print_message(f"to rerun the failed jobs: {format_rerun_command(document)}")
-        else:
-            print_message(f"to rerun the cancelled jobs: {format_rerun_command(document)}")
+        if should_suggest_rerun(document):
+            print_message(f"to rerun the {'failed' if failed else 'cancelled'} jobs: {format_rerun_command(document)}")
     return code
 
 
