@@ -19,9 +19,12 @@ from coterie.store.blobs.file_blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunFacts, RunId, Status, Submit, TriggerKey
 from coterie_protocols.clock.reuse import ReuseRecord
+from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.clock.transitions import derive_chain_id
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
+from coterie_protocols.results import EVENT_LOST
 from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
@@ -35,6 +38,7 @@ LOG = (
     "1970-01-01T00:00:01.250Z ##[error]src/a.py:7: expected 4, got 5\n"
     "1970-01-01T00:00:01.500Z done\n"
 )
+CHAIN_CHARS = len(derive_chain_id("topic", "ref"))
 ERROR = Annotation("error", "expected 4,\ngot 5", file="src/a.py", line=7)
 RECORD = StepRecord(1, "Test", "failure", "failure", 1000, 1500, "exit code 1", (ERROR,), "")
 
@@ -403,3 +407,23 @@ async def test_a_repository_is_summarized_by_its_default_branch(history: RunHist
     assert [(row.number, row.run and row.run.run) for row in summary.pull_requests] == [(8, None), (7, proposed)]
     assert [duration.status for duration in summary.durations] == ["success", "failure"]
     assert len(summary.recent) == 5
+
+
+@pytest.mark.parametrize("ref", ["refs/heads/main", "refs/pull/7/merge"])
+@pytest.mark.parametrize(
+    ("chain", "position", "is_lost", "shown"),
+    [("a", 1, False, "success"), ("", 0, True, "success"), ("a", 3, False, "cancelled"), ("b", 1, False, "cancelled")],
+    ids=["earlier state", "lost", "later state", "another ref"],
+)
+async def test_a_late_run_that_yielded_is_not_the_latest_result(
+    history: RunHistory, ref: str, chain: str, position: int, is_lost: bool, shown: str
+) -> None:
+    op = replace(submit(), facts=RunFacts("github.com/a/b", ref))
+    history.run(replace(op, forge_order=ForgeOrder("a" * CHAIN_CHARS, 2)), "success")
+    late = history.run(replace(op, forge_order=ForgeOrder(chain * CHAIN_CHARS, position)), "cancelled")
+    service = ServiceHarness(history.directory, history.author, slots=0).service
+    if is_lost:
+        service.peer.replica.runs.get(late).invalidation = EVENT_LOST
+    recorded = RepositoryView("", "github.com/a/b", (), "main", 0, None, "", pull_requests=(7,))
+    [summary] = (await OverviewService(service).summarize_repositories([recorded])).repositories
+    assert (summary.status or summary.pull_requests[0].run.status) == shown

@@ -206,7 +206,7 @@ class OverviewService:
         """Return the state of the `recorded` repositories, and of any others that have runs."""
         await self._index.refresh()
         summaries, total = await summarize_repositories(
-            recorded, self._index, self._replica.runs, self._rows, list_deleted_workflows(self._service.peer)
+            recorded, self._index, self._replica, self._rows, list_deleted_workflows(self._service.peer)
         )
         rows = (row for summary in summaries for row in (*summary.latest, *summary.recent))
         return RepositorySummariesView(tuple(summaries), total, self._get_retry_delay(rows))

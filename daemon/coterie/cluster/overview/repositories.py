@@ -14,10 +14,14 @@ from coterie.cluster.runs.reuse import measure_savings
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.queries.transitions import TransitionQueries
+from coterie_protocols.replica.replica import Replica
 
 REPOSITORIES_MAX: Final = 50
 RUNS_INSPECTED_MAX: Final = 500
 """The number of each repository's newest runs that its summary is based on."""
+OVERTAKEN_INSPECTED_MAX: Final = 10
+"""The number of a workflow's runs whose records are loaded to compare their places in the forge's order."""
 WORKFLOWS_SHOWN: Final = 10
 PULL_REQUESTS_SHOWN: Final = 5
 RECENT_SHOWN: Final = 5
@@ -29,7 +33,7 @@ _URGENCY: Final = ("failure", "running", "queued", "cancelled", "success")
 async def summarize_repositories(
     recorded: Sequence[RepositoryView],
     index: RunIndex,
-    runs: RunQueries,
+    replica: Replica,
     builder: RunRowBuilder,
     deleted: Container[tuple[str, str, str]],
 ) -> tuple[list[RepositorySummary], int]:
@@ -46,14 +50,14 @@ async def summarize_repositories(
             entries[names.get(entry.repository, entry.repository)].append(entry)
     order = list(dict.fromkeys((*entries, *views)))
     selections = [
-        _Selection(name, views.get(name), entries[name][:RUNS_INSPECTED_MAX], runs, deleted)
+        _Selection(name, views.get(name), entries[name][:RUNS_INSPECTED_MAX], replica, deleted)
         for name in order[:REPOSITORIES_MAX]
     ]
     shown = {entry.run.id: entry for selection in selections for entry in selection.list_shown()}
     built = await builder.build_rows(list(shown.values()))
     breakages = dict(item for selection in selections for item in selection.find_breakages(index.get_reported_status))
     rows = {row.run: row for row in await builder.add_breakages(built, breakages)}
-    return [selection.summarize(rows, runs) for selection in selections], len(order)
+    return [selection.summarize(rows, replica.runs) for selection in selections], len(order)
 
 
 class _Selection:
@@ -64,22 +68,22 @@ class _Selection:
         name: str,
         view: RepositoryView | None,
         entries: Sequence[IndexEntry],
-        runs: RunQueries,
+        replica: Replica,
         deleted: Container[tuple[str, str, str]],
     ) -> None:
         self._name, self._view, self._recent = name, view, entries[:RECENT_SHOWN]
         self._entries = entries
         self._branch = view.default_branch if view else ""
         results = [entry for entry in entries if not entry.origin.is_trial]
-        self._branch_runs = list_branch_runs(results, self._branch, runs)
+        self._branch_runs = list_branch_runs(results, self._branch, replica.runs)
         existing = [
             run for run in self._branch_runs if (run.first.repository, self._branch, run.first.file) not in deleted
         ]
-        self._latest = _select_latest(run.latest for run in existing)
+        self._latest = _select_latest((run.latest for run in existing), replica.transitions)
         self._history = [run.first for run in existing] or results
         self._numbers = sorted(view.pull_requests if view else (), reverse=True)
         self._pull_requests = {
-            number: _select_latest(entry for entry in results if entry.pull_request == number)
+            number: _select_latest((entry for entry in results if entry.pull_request == number), replica.transitions)
             for number in self._numbers[:PULL_REQUESTS_SHOWN]
         }
 
@@ -141,9 +145,23 @@ class _Selection:
         return file.rpartition("/")[2], tuple(reversed(durations))
 
 
-def _select_latest(newest: Iterable[IndexEntry]) -> list[IndexEntry]:
-    """Return the newest run of each workflow, those that need attention first."""
-    latest: dict[str, IndexEntry] = {}
+def _select_latest(newest: Iterable[IndexEntry], transitions: TransitionQueries) -> list[IndexEntry]:
+    """Return the run that stands for each workflow, those that need attention first."""
+    by_workflow = defaultdict[str, list[IndexEntry]](list)
     for entry in newest:
-        latest.setdefault(entry.workflow_key, entry)
-    return sorted(latest.values(), key=lambda entry: _URGENCY.index(entry.status))[:WORKFLOWS_SHOWN]
+        if not entry.run.invalidation:
+            by_workflow[entry.workflow_key].append(entry)
+    latest = [_skip_overtaken(entries, transitions) for entries in by_workflow.values()]
+    return sorted(latest, key=lambda entry: _URGENCY.index(entry.status))[:WORKFLOWS_SHOWN]
+
+
+def _skip_overtaken(newest: Sequence[IndexEntry], transitions: TransitionQueries) -> IndexEntry:
+    """Return the newest run, unless it was submitted late and then cancelled in favor of a later state of its ref."""
+    selected = newest[0]
+    for entry in newest[1:OVERTAKEN_INSPECTED_MAX]:
+        if selected.status != "cancelled":
+            break
+        own, other = transitions.locate_run(selected.run), transitions.locate_run(entry.run)
+        if own.chain == other.chain and own.position < other.position:
+            selected = entry
+    return selected
