@@ -294,7 +294,9 @@ class Clock(EventGraph):
         self._evict_recent(saved)
         self.count += 1
         self.bytes_by_author[header.author] += len(event.data)
-        self.greatest_lamport = max(self.greatest_lamport, header.lamport)
+        # Nothing has validated the Lamport time of a transferred event below the horizon.
+        lamport = min(header.lamport, self.horizon.lamport) if self.horizon.covers(header) else header.lamport
+        self.greatest_lamport = max(self.greatest_lamport, lamport)
         if header.prev is not None and has_permanent_op(event.ops):
             self.permanent_events[event.cid] = header
         if event.cid in self.permanent_events or not self.horizon.covers(header):
