@@ -1,8 +1,8 @@
 """Pruning of the clock: applies the checkpoints of admins, and writes new ones.
 
 A peer does not trust another peer's claim about the age of events. It applies a checkpoint only after it has had all
-events below the horizon for a week. The exception is log replacement, in which a lagging peer adopts a member's whole
-clock.
+events below the horizon for a week, or for its own retention period if that is shorter. The exception is log
+replacement, in which a lagging peer adopts a member's whole clock.
 """
 
 from collections import Counter
