@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError, is_denied
+from coterie.forge.responses import ApiError
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +31,6 @@ async def fetch_login(api: GitHubApi) -> str:
         with (await api.get("/user")).read() as user:
             return str(user["login"])
     except ApiError as error:
-        if not is_denied(error):
+        if error.status not in (403, 404):
             raise
         return ""

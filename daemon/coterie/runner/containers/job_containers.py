@@ -138,8 +138,7 @@ class JobContainers:
         rules = ContainerRules(
             engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
         )
-        is_private = stored is not None and setup.has_private_network
-        factory = ContainerFactory(puller, rules, setup.write, stored, setup.trace, is_private)
+        factory = ContainerFactory(puller, rules, setup.write, stored, setup.trace)
         if stored is None:
             self._nursery.start_soon(self._engines.remove_orphans)
             self._nursery.start_soon(self._sample_usage, factory)
