@@ -11,6 +11,7 @@ from pathlib import Path
 import httpx
 import trio
 
+from coterie.forge.api import REQUEST_S_MAX
 from coterie.forge.hosts import Host
 from coterie.forge.relay.connection import RelayConnection
 from coterie.forge.relay.git_protocol import RefUpdate
@@ -121,7 +122,7 @@ async def open_relayed_job(
     home = {"HOME": str(workspace.home), "GIT_CONFIG_GLOBAL": str(workspace.home / ".gitconfig")}
     base_env = {"PATH": os.environ["PATH"], "TOKEN": TOKEN, **ENVIRON, **home, **(env or {})}
     config = JobConfig(JobAttempt("run", "job", 1, "claim"), submission, workspace, "test", base_env)
-    async with httpx.AsyncClient(trust_env=False, verify=False, transport=transport) as http:
+    async with httpx.AsyncClient(trust_env=False, verify=False, transport=transport, timeout=REQUEST_S_MAX) as http:
         quota = JobQuota()
         quota.watch(http)
         authorization = RefRules(grant, http, directory).api_authorization

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from coterie.cluster.repository_records import OPENED_PULL, record_job_push
+from coterie.forge.api import REQUEST_S_MAX
 from coterie.forge.hosts import parse_host
 from coterie.forge.relay.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
 from coterie.forge.relay.grant import RelayError
@@ -87,7 +88,7 @@ async def test_a_false_old_commit_does_not_run_a_forks_workflow(tmp_path, local,
     first, fork = bare.git("rev-parse", "main", "refs/pull/1/head").split()
     async with (
         open_relayed_job(tmp_path, str(bare.directory), WRITE) as job,
-        httpx.AsyncClient(trust_env=False) as http,
+        httpx.AsyncClient(trust_env=False, timeout=REQUEST_S_MAX) as http,
     ):
         url = httpx.URL(job.env["GITHUB_API_URL"]).join(f"{REPOSITORY_PATH}/git-receive-pack")
         commands = encode_push_request(PushRequest((RefUpdate("refs/heads/new", fork, first),), ("report-status",)))
