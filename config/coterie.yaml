@@ -283,7 +283,8 @@ blob_bytes_max: 2147483648
 # registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie disk` shows the usage.
 #   days: 30       # delete files this many days after their last use, and prune runs this long after they finished
 #   disk: 20%      # maximum total size, such as 50GiB, or a percentage of the free space plus the space that these
-#                  # files already use. Above the limit, the oldest and largest files are deleted first
+#                  # files already use. Above the limit, the oldest and largest files are deleted first. Container
+#                  # images may use half of it, or more if the other files leave more
 # `keep: all` keeps everything indefinitely.
 keep: {}
 # Whether trusted jobs on this machine may download the artifacts of other repositories' runs.

@@ -16,6 +16,7 @@ from mcp.server.mcpserver import MCPServer
 from mcp.server.mcpserver.exceptions import ToolError
 from mcp_types import ToolAnnotations
 
+from coterie.agents.quoting import quote_text
 from coterie.agents.tools import MUTATING_TOOLS, READ_ONLY_TOOLS
 from coterie_protocols.errors import UserError
 
@@ -70,14 +71,18 @@ def _register_tool(server: MCPServer[Any], tool: Callable[..., Any], hints: Tool
 
 
 def _wrap_in_thread(tool: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """Run the tool in a thread that is abandoned on cancellation, and convert UserError to ToolError with its hint."""
+    """Run the tool in a thread that is abandoned on cancellation, and convert UserError to ToolError with its hint.
+
+    Errors are quoted, because they can contain the names of jobs, artifacts and files.
+    """
 
     @wraps(tool)
     async def wrapper(*args: Any, **kwargs: Any) -> Any:
         try:
             return await anyio.to_thread.run_sync(partial(tool, *args, **kwargs), abandon_on_cancel=True)
         except UserError as error:
-            raise ToolError(f"{error.message}\nhint: {error.hint}" if error.hint else error.message) from None
+            text = f"{error.message}\nhint: {error.hint}" if error.hint else error.message
+            raise ToolError("\n".join(["the reason, quoted:", *quote_text(text)])) from None
 
     return wrapper
 

@@ -7,6 +7,7 @@ import logging  # noqa: TID251 - Hypercorn takes a stdlib logger
 import socket
 from typing import Any, ClassVar, Final, cast
 
+import h11
 import structlog
 import trio
 from hypercorn.app_wrappers import ASGIWrapper
@@ -27,23 +28,30 @@ log = structlog.get_logger(__name__)
 
 
 class HttpSession(TCPServer):
-    """A connection handler that exits as soon as its client disconnects.
+    """A connection handler that speaks only HTTP/1, and exits as soon as its client disconnects.
 
-    hypercorn's handler would occupy a connection slot until `IDLE_TIMEOUT_S` has passed.
+    The streams of HTTP/2 would multiply every limit that follows from the number of connections. hypercorn's handler
+    would also occupy a connection slot until `IDLE_TIMEOUT_S` has passed.
     """
 
     @overrides(TCPServer)
     async def _read_data(self) -> None:
+        patch(self.protocol.protocol, _check_protocol=_ignore_upgrade)
         await super()._read_data()
         await self.idle_task.stop()
 
 
+async def _ignore_upgrade(_: h11.Request) -> None:
+    """Replaces the method with which hypercorn switches a connection to HTTP/2."""
+
+
 class HttpConnection:
-    """The subset of a trio stream that hypercorn uses, with a timeout on sends."""
+    """The subset of a trio stream that hypercorn uses, with a timeout on sends. Its handler runs in `scope`."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
         self.socket = stream.socket
+        self.scope = trio.CancelScope()
 
     async def send_all(self, data: bytes) -> None:
         with trio.move_on_after(SEND_TIMEOUT_S) as timeout_scope:
@@ -65,7 +73,27 @@ class HttpConnection:
         return parse_credentials(self.stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS_BYTES))
 
     def abort(self) -> None:
+        """Close the connection and cancel its handler, which may not be using the socket and so would not notice."""
+        self.scope.cancel()
         self.stream.socket.close()
+
+
+class ConnectionPool:
+    """Aborts its oldest connection when it exceeds `size_max`."""
+
+    def __init__(self, size_max: int) -> None:
+        self._size_max = size_max
+        self._connections: dict[HttpConnection, bool] = {}
+
+    def add(self, connection: HttpConnection) -> None:
+        self._connections[connection] = True
+        if len(self._connections) > self._size_max:
+            self.discard(oldest := next(iter(self._connections)))
+            oldest.abort()
+
+    def discard(self, connection: HttpConnection) -> bool:
+        """Return whether the connection was in the pool."""
+        return self._connections.pop(connection, False)
 
 
 class HttpServer:
@@ -97,8 +125,9 @@ class HttpServer:
             return
         self._connections.add(connection)
         try:
-            await self.handle_connection(connection)
-        except trio.BrokenResourceError as error:  # The client disconnected or stopped reading.
+            with connection.scope:
+                await self.handle_connection(connection)
+        except (trio.BrokenResourceError, trio.ClosedResourceError) as error:  # The client left or was displaced.
             log.debug("client disconnected before the response", server=self.name, reason=str(error))
         except Exception:
             log.exception("connection failed", server=self.name)

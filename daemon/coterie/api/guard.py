@@ -105,8 +105,8 @@ async def _buffer_body(receive: Receive, bytes_max: int) -> Receive:
     with trio.move_on_after(BODY_TIMEOUT_S) as timeout_scope:
         while has_more:
             message = await receive()
-            if message["type"] == "http.disconnect":
-                break
+            if message["type"] == "http.disconnect":  # The message is not repeated, so a stream would never end.
+                raise RequestRejected(HTTPStatus.BAD_REQUEST, "the connection was closed before the end of the request")
             body += message.get("body", b"")
             has_more = message.get("more_body", False)
             if len(body) > bytes_max:

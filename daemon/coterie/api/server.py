@@ -13,7 +13,7 @@ from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import Response
 
-from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, HttpConnection, HttpServer
+from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, ConnectionPool, HttpConnection, HttpServer
 from coterie.api.guard import Application, RequestGuard
 from coterie.api.peer_credentials import PEER_PID, PEER_UID
 from coterie.api.problems import MEDIA_TYPE, build_problem, encode_problem
@@ -27,6 +27,8 @@ from coterie.cluster.interface import Daemon
 from coterie.sandbox.processes.tracking import find_process_origin
 from coterie_protocols.errors import NotAllowed, UserError
 
+REJECTED_MAX: Final = 16
+"""How many connections may wait for their rejection. Jobs could otherwise lock the owner out."""
 _METHODS: Final = ("GET", "POST", "PUT", "DELETE")
 
 _OTHER_USER_ERROR: Final = NotAllowed(
@@ -125,6 +127,7 @@ class ControlServer(HttpServer):
         super().__init__(app)
         self._shells = shells
         self._has_group = has_group
+        self._rejected = ConnectionPool(REJECTED_MAX)
 
     async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve an authorized client, or send an unauthorized client the reason for its rejection."""
@@ -134,10 +137,7 @@ class ControlServer(HttpServer):
         rejection = self._check_access(pid, uid)
         if rejection is not None:
             log.warning("rejected a control socket client", pid=pid, uid=uid, reason=rejection.message)
-            with trio.move_on_after(IDLE_TIMEOUT_S):
-                # Closing with the request unread would reset the connection.
-                await connection.receive_some(HEADERS_BYTES_MAX)
-            await connection.send_all(_encode_rejection(rejection))
+            await self._reject(connection, rejection)
             return
         if self._shells is None or not await is_tunnel_request(connection.stream):
             await super().handle_connection(connection)
@@ -146,6 +146,16 @@ class ControlServer(HttpServer):
             await serve_tunnel(connection.stream, self._shells)
         except UserError as error:
             await connection.send_all(_encode_rejection(error))
+
+    async def _reject(self, connection: HttpConnection, rejection: NotAllowed) -> None:
+        self._rejected.add(connection)
+        try:
+            with trio.move_on_after(IDLE_TIMEOUT_S):
+                # Closing with the request unread would reset the connection.
+                await connection.receive_some(HEADERS_BYTES_MAX)
+            await connection.send_all(_encode_rejection(rejection))
+        finally:
+            self._rejected.discard(connection)
 
     def _check_access(self, pid: int, uid: int) -> NotAllowed | None:
         if not self._has_group and uid not in (os.geteuid(), 0):

@@ -36,6 +36,7 @@ from coterie.retention.collector import BlobCollector
 from coterie.retention.disk import DiskService
 from coterie.retention.inventory import Inventory
 from coterie.retention.views import DiskView, FreedView, GoneView
+from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.output.logs import FileLogs
 from coterie.sandbox.processes.limits import measure_tree
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
@@ -138,6 +139,7 @@ def _call_service(settings: Settings, call: Callable[[DiskService], Awaitable[T]
             free_bytes=lambda: shutil.disk_usage(data_dir).free,
             clock_bytes=lambda: replica.log.size_bytes,
             is_configured="keep" in settings.model_fields_set,
+            images=ImageSpace(data_dir / "images"),
         )
         logs = FileLogs(data_dir / "logs", settings.log_bytes_max, unix_ms)
         collector = BlobCollector(inventory, ChangeNotifier(), blobs, logs, quotas, settings.cache_bytes_max, unix_ms)

@@ -78,6 +78,7 @@ from coterie.peer.peer import Peer
 from coterie.retention.collector import BlobCollector
 from coterie.retention.disk import DiskService
 from coterie.retention.inventory import Inventory
+from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.plans import RunPlanCache
 from coterie.runner.runner import LocalRunner, TaskServices
 from coterie.runner.spare_preparer import SparePreparer
@@ -301,6 +302,7 @@ def _build_inventory(settings: Settings, components: DaemonComponents) -> Invent
         clock_bytes=lambda: components.peer.replica.log.size_bytes,
         is_configured="keep" in settings.model_fields_set,
         spares=components.jobs.spares,
+        images=ImageSpace(components.jobs.image_dir),
     )
 
 

@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.api.connections import HttpConnection, HttpServer
+from coterie.api.connections import ConnectionPool, HttpConnection, HttpServer
 from coterie.api.guard import Application
 from coterie.api.routes.dashboard import DashboardView
 from coterie.dashboard.files import StaticFiles
@@ -122,8 +122,8 @@ class DashboardServer(HttpServer):
 
     def __init__(self, app: Application, unauthenticated_max: int, authenticated_max: int = connections_max) -> None:
         super().__init__(app)
-        self._unauthenticated = _ConnectionPool(unauthenticated_max)
-        self._authenticated = _ConnectionPool(authenticated_max)
+        self._unauthenticated = ConnectionPool(unauthenticated_max)
+        self._authenticated = ConnectionPool(authenticated_max)
 
     async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve a connection, counting it as unauthenticated until it presents a session."""
@@ -139,21 +139,3 @@ class DashboardServer(HttpServer):
         finally:
             self._unauthenticated.discard(connection)
             self._authenticated.discard(connection)
-
-
-class _ConnectionPool:
-    """Aborts its oldest connection when it exceeds `size_max`."""
-
-    def __init__(self, size_max: int) -> None:
-        self._size_max = size_max
-        self._connections: dict[HttpConnection, bool] = {}
-
-    def add(self, connection: HttpConnection) -> None:
-        self._connections[connection] = True
-        if len(self._connections) > self._size_max:
-            self.discard(oldest := next(iter(self._connections)))
-            oldest.abort()
-
-    def discard(self, connection: HttpConnection) -> bool:
-        """Return whether the connection was in the pool."""
-        return self._connections.pop(connection, False)

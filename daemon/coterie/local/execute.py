@@ -21,6 +21,7 @@ from coterie.local.recorder import LocalRunRecorder, RunReporter
 from coterie.local.resume import ReusableOutcomes
 from coterie.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.local.store.run_file import SavedRun
+from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
@@ -85,6 +86,7 @@ def execute_local_run(
     run.record_status(status)
     if not machine.is_finished:
         raise KeyboardInterrupt
+    trio.run(ImageSpace(jobs.image_dir, on_warning).trim_standalone)
     return RunExit(status, machine.top.cancelled is not None)
 
 

@@ -55,7 +55,7 @@ log = structlog.get_logger(__name__)
 class HistoryRetention:
     """The history retention of one machine. `days` is the retention period, or None to retain everything.
 
-    An event is never pruned until it has been stored here for `known_days` or half of `days`, whichever is less.
+    An event is never pruned until it has been stored here for `known_days` or `days`, whichever is less.
     """
 
     replica: Replica
@@ -90,7 +90,7 @@ class HistoryRetention:
         marks = [*(mark for mark in marks if mark.ms <= now), HistoryMark(now, self.store.get_last()[0])]
         retention_mark = _find_mark_by_age(marks, days * DAY_MS, CHECKS_PER_PERIOD * self._check_interval_ms)
         known_mark = _find_mark_by_age(
-            marks, min(self.known_days, days / 2) * DAY_MS, CHECKS_PER_PERIOD * self._check_interval_ms
+            marks, min(self.known_days, days) * DAY_MS, CHECKS_PER_PERIOD * self._check_interval_ms
         )
         retained_marks = (
             marks[-UNLIMITED_RETENTION_MARKS_MAX:]

@@ -158,11 +158,13 @@ class BlobCollector:
             return listing
 
     async def _remove_excess(self) -> None:
-        """Evict spare copies, and then blobs, until the size limits are met."""
+        """Evict spare copies, images and blobs until the size limits are met."""
         async with self._lock:
             listing, now_ms, caches = await self.inventory.scan(), self.wall_ms(), self.inventory.get_cache_blobs()
             if (spares := self.inventory.spares) is not None:
                 await spares.trim(self.inventory.compute_spare_bytes_max(), self.blobs.has)
+            if (images := self.inventory.images) is not None:
+                await images.trim(self.inventory.compute_image_bytes_max())
             cache_blobs = [blob for blob in listing.stored if blob.cid in caches]
             evicted = set(
                 await self._evict(
@@ -171,7 +173,7 @@ class BlobCollector:
             )
             candidates = [blob for blob in self._exclude_legacy(listing) if blob not in evicted]
             for eviction in plan_evictions(
-                candidates, RetentionLimits(None, self.inventory.compute_limits(candidates).bytes_max), now_ms
+                candidates, RetentionLimits(None, self.inventory.compute_blob_limits(candidates).bytes_max), now_ms
             ):
                 await self._evict(eviction)
 
@@ -188,7 +190,7 @@ class BlobCollector:
         async with self._lock:
             listing, now_ms = await self.inventory.scan(), self.wall_ms()
             evictions = list(
-                plan_evictions(listing.evictable, self.inventory.compute_limits(listing.evictable), now_ms)
+                plan_evictions(listing.evictable, self.inventory.compute_blob_limits(listing.evictable), now_ms)
             )
             selected = {blob for eviction in evictions for blob in eviction.blobs}
             remaining = [blob for blob in listing.evictable if blob not in selected]

@@ -28,6 +28,7 @@ WORKFLOWS_SHOWN: Final = 10
 USER_BLOBS: Final = "uploaded blobs"
 UNREFERENCED: Final = "others"
 CACHES: Final = "caches"
+IMAGES: Final = "container images"
 _BLOB_DIRECTORIES: Final = ("blobs", "logs")
 """The directories whose contents are reported by kind of blob."""
 _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
@@ -36,7 +37,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
     "executions": ("executions", "engine_keep_days, engine_keep_bytes"),
     "work": ("running jobs", "job_disk"),
     "actions": ("downloaded actions", "the latest versions of each"),
-    "images": ("container images", "those used in the last 14 days, and layers for 7"),
+    "images": (IMAGES, "`disk` in the `keep` setting; images for 14 days, and layers for 7"),
     "mirrors": ("repository mirrors", "`days` in the `keep` setting"),
     "local": ("runs of `coterie run`", "the last 20"),
     "local-work": ("runs of `coterie run`", "the last 20"),
@@ -103,12 +104,13 @@ class DiskService:
     async def free(self, target_bytes: int, dry_run: bool) -> FreedView:
         """Free disk space now. May raise UserError."""
         spares = await self._free_spares(target_bytes, dry_run)
-        evictions = await self.collector.free_space(max(0, target_bytes - spares.bytes), dry_run=dry_run)
+        images = await self._free_images(target_bytes - spares.bytes, dry_run)
+        evictions = await self.collector.free_space(max(0, target_bytes - spares.bytes - images.bytes), dry_run=dry_run)
         views = [
             GoneView(len(eviction.blobs), sum(blob.bytes for blob in eviction.blobs), eviction.reason)
             for eviction in evictions
         ]
-        return FreedView(tuple(eviction for eviction in (spares, *views) if eviction.files))
+        return FreedView(tuple(eviction for eviction in (spares, images, *views) if eviction.files))
 
     async def _free_spares(self, target_bytes: int, dry_run: bool) -> GoneView:
         sizes: Collection[int] = ()
@@ -119,6 +121,14 @@ class DiskService:
             if not dry_run:
                 await spares.trim(bytes_max)
         return GoneView(len(sizes), sum(sizes), f"kept as {SPARE_COPIES}")
+
+    async def _free_images(self, target_bytes: int, dry_run: bool) -> GoneView:
+        sizes: Collection[int] = ()
+        if (images := self.inventory.images) is not None:
+            await self.inventory.scan()
+            bytes_max, remaining = self.inventory.compute_image_bytes_max(), images.size_bytes - max(0, target_bytes)
+            sizes = await images.trim(remaining if bytes_max is None else min(bytes_max, remaining), dry_run=dry_run)
+        return GoneView(len(sizes), sum(sizes), f"kept as {IMAGES}")
 
 
 def _format_limits(limits: RetentionLimits) -> str:

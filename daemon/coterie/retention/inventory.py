@@ -12,6 +12,7 @@ from coterie.ports.blobs import StoredBlob
 from coterie.ports.events import Store
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.gc_roots import find_required_blobs
+from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.spares import Spares
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
@@ -30,6 +31,8 @@ RETAIN: Final = "stay"
 PRUNE: Final = "go"
 SPARES_FREE_SHARE: Final = 0.25
 """The share of the free space that spare copies may use, whatever the limits. Jobs need the rest."""
+IMAGES_SHARE: Final = 0.5
+"""The share of the size limit that blobs cannot take from container images, which are slow to download again."""
 
 log = structlog.get_logger(__name__)
 
@@ -93,12 +96,15 @@ class Inventory:
     started_ms: int = field(default_factory=unix_ms)
     spares: Spares | None = None
     """The spare copies of a running daemon."""
+    images: ImageSpace | None = None
     _evictable_bytes: int = 0
 
     async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
         needed = await find_required_blobs(self.replica)
         stored = await trio.to_thread.run_sync(self.blobs.list_blobs)
+        if self.images is not None:
+            await self.images.scan()
         if self.blobs.get_legacy_cutoff_ms() is None:
             self._record_legacy_blobs(stored)
         if self.is_configured:
@@ -114,17 +120,32 @@ class Inventory:
         return BlobListing(stored, evictable, idle)
 
     def compute_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
-        """Return the retention limits, counting the space used by evictable blobs and spare copies as available."""
+        """Return the retention limits, counting the space used by evictable blobs, images and spares as available."""
         return self.limits(self._measure_available() + sum(blob.bytes for blob in evictable))
 
+    def compute_blob_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
+        """Return the retention limits without the space that images use of their share."""
+        days, bytes_max = self.compute_limits(evictable)
+        return RetentionLimits(days, bytes_max and bytes_max - min(self._image_bytes, int(bytes_max * IMAGES_SHARE)))
+
+    def compute_image_bytes_max(self) -> int | None:
+        """Return the space for images: their share of the size limit, or more if the blobs leave more."""
+        bytes_max = self.limits(self._measure_available() + self._evictable_bytes).bytes_max
+        return bytes_max and max(int(bytes_max * IMAGES_SHARE), bytes_max - self._evictable_bytes)
+
     def compute_spare_bytes_max(self) -> int:
-        """Return the space for spare copies: what the blobs of the last scan leave of the size limit."""
+        """Return the space for spare copies: what the blobs and images of the last scan leave of the size limit."""
         available = self._measure_available()
-        bytes_max, share = self.limits(available + self._evictable_bytes).bytes_max, int(available * SPARES_FREE_SHARE)
-        return share if bytes_max is None else max(0, min(share, bytes_max - self._evictable_bytes))
+        bytes_max = self.limits(available + self._evictable_bytes).bytes_max
+        share = int((available - self._image_bytes) * SPARES_FREE_SHARE)
+        return share if bytes_max is None else max(0, min(share, bytes_max - self._evictable_bytes - self._image_bytes))
+
+    @property
+    def _image_bytes(self) -> int:
+        return self.images.size_bytes if self.images else 0
 
     def _measure_available(self) -> int:
-        return self.free_bytes() + (self.spares.size_bytes if self.spares else 0)
+        return self.free_bytes() + (self.spares.size_bytes if self.spares else 0) + self._image_bytes
 
     def get_cache_blobs(self) -> set[Cid]:
         """Return the blobs that are used only as caches."""

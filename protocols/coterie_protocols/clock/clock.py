@@ -1,17 +1,14 @@
 """The Merkle clock: all accepted events in causal order.
 
 All code that modifies the clock is in this module. An event is pending until its parents and its author's previous
-event have been inserted.
-
-This module also decides who may write events at all, because that depends only on an event and its ancestors. An
-author's first event is called its entry. An entry must be the genesis or contain a `join`. The certificate of the
-`join` must be signed by an admin, and the entry that made the signer an admin must be a parent of the new entry.
+event have been inserted. `event_graph.py` has the queries about ancestry, and `event_validation.py` decides which
+events are accepted.
 """
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, cast
 
 from coterie_protocols.clock.event import (
     PARENTS_MAX,
@@ -24,8 +21,12 @@ from coterie_protocols.clock.event import (
     create_signed_event,
     shorten_frontier,
 )
-from coterie_protocols.clock.genesis_and_join import EventRef, check_join_untrusted
-from coterie_protocols.clock.horizon import Horizon, has_permanent_op
+from coterie_protocols.clock.event_graph import EmptyEventReader as EmptyEventReader
+from coterie_protocols.clock.event_graph import EventGraph
+from coterie_protocols.clock.event_graph import EventReader as EventReader
+from coterie_protocols.clock.event_validation import LAMPORT_GAP_MAX as LAMPORT_GAP_MAX
+from coterie_protocols.clock.event_validation import can_accept_without_parents, validate_event
+from coterie_protocols.clock.horizon import has_permanent_op
 from coterie_protocols.clock.horizon_parts import iter_checkpoints
 from coterie_protocols.clock.ops import Checkpoint, Genesis, Join, Op
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot, snapshot_to_horizon
@@ -35,59 +36,19 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
 
 RECENT_MAX: Final = 8192
-LAMPORT_GAP_MAX: Final = 2**20
-"""The maximum amount by which an event's Lamport time may exceed the greatest known Lamport time.
-
-The limit applies if the event's parents may have been pruned. It prevents a peer from exhausting the range of Lamport
-times.
-"""
 _FINGERPRINT_MODULUS: Final = 2**256
 
 
-class EventReader(Protocol):
-    """Read access to stored events, which the clock does not hold in memory."""
-
-    def header(self, cid: Cid) -> Header | None:
-        """Return the header of a stored event, or None if the event is not stored."""
-        ...
-
-    def event(self, cid: Cid) -> Event | None:
-        """Return a stored event, or None if the event is not stored."""
-        ...
-
-    def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """Return the hashes of an author's stored events with `after < seq <= until`."""
-        ...
-
-
-class EmptyEventReader:
-    """An `EventReader` for an empty store."""
-
-    def header(self, cid: Cid) -> Header | None:
-        return None
-
-    def event(self, cid: Cid) -> Event | None:
-        return None
-
-    def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        return ()
-
-
-class Clock:
+class Clock(EventGraph):
     """The causal order of a coterie's events.
 
     Only recent headers and tips are held in memory, so memory use does not grow with the history.
     """
 
     def __init__(self, coterie: Cid, store: EventReader, recent_max: int = RECENT_MAX) -> None:
-        self.coterie = coterie
+        super().__init__(coterie, store)
         self.count = 0
         self.bytes_by_author: Counter[PeerId] = Counter()
-        self.forks: dict[PeerId, int] = {}
-        self.entries: dict[PeerId, dict[Cid, bool]] = {}  # author -> entry CID -> whether it grants the admin role
-        self._branches: dict[Cid, list[Cid]] = {}  # tip -> the forked part of its log, newest first
-        self._store = store
-        self._recent: dict[Cid, Header] = {}
         self._recent_max = recent_max
         self._eviction_threshold = recent_max + recent_max // 8 + 1
         self._heads: dict[Cid, Header] = {}
@@ -96,12 +57,6 @@ class Clock:
         self._fingerprint = 0
         self.is_after_removal: Callable[[Header], bool] = lambda _: False
         """A predicate that is true for events that have no effect because their author had been removed."""
-        self.horizon = Horizon()
-        self.checkpoint_lamport = 0
-        """The greatest Lamport time below the horizon of any known checkpoint.
-
-        Other peers may have pruned the events up to this time, in which case their responses omit those events.
-        """
         self.partial_snapshot: PartialSnapshot | None = None
         """The partial snapshot, or None once this peer has the full clock.
 
@@ -111,7 +66,6 @@ class Clock:
         """Whether events below the horizon are accepted. True only while a member is transferring its full clock."""
         self.permanent_events: dict[Cid, Header] = {}
         """The events that stay effective below the horizon: those that affect membership or registered workflows."""
-        self._greatest_lamport = 0
         self._missing_parents: set[Cid] = set()
         self.order_changed = False
         """Whether an event arrived after it was assumed to be pruned.
@@ -153,14 +107,6 @@ class Clock:
         """The number of events that are waiting for a predecessor."""
         return len(self._pending)
 
-    def header(self, cid: Cid) -> Header | None:
-        """Return the header of an inserted event, or None if the event is unknown."""
-        return self._recent.get(cid) or self._store.header(cid)
-
-    def load_event(self, cid: Cid) -> Event | None:
-        """Return an event from the store, or None if it is not stored (yet)."""
-        return self._store.event(cid)
-
     def export_state(self) -> dict[str, Any]:
         """Return the attributes that are derived from events: all except the injected store and predicate."""
         injected = (self._store, self.is_after_removal)
@@ -173,10 +119,6 @@ class Clock:
         tip = self.frontier.get(author)
         return max(tip.seq if tip else 0, self.horizon.seqs.get(author, 0))
 
-    def has_event(self, cid: Cid) -> bool:
-        """Return whether the event has been inserted."""
-        return self.header(cid) is not None
-
     def _is_duplicate(self, header: Header) -> bool:
         """Like `has_event`, but skip the store lookup if the event is beyond its author's tip."""
         tip = self._tips.get(header.author)
@@ -185,10 +127,6 @@ class Clock:
     def is_recent_or_pending(self, cid: Cid) -> bool:
         """Return whether the event was inserted recently or is pending. This does not read the store."""
         return cid in self._recent or cid in self._pending
-
-    def entered_as_admin(self, peer: PeerId) -> bool:
-        """Return whether an entry made the peer an admin, which is required for others to accept its invitations."""
-        return any(self.entries.get(peer, {}).values())
 
     def get_missing_parents(self) -> tuple[Cid, ...]:
         """Return the missing parents of pending events."""
@@ -223,11 +161,11 @@ class Clock:
                 return []
             self._pending.remove(event)
         missing = self._find_missing_predecessors(event)
-        if missing and not (parents_may_be_pruned and self._can_accept_without_parents(event)):
+        if missing and not (parents_may_be_pruned and can_accept_without_parents(self, event)):
             self._add_pending(event, missing)
             return []
         try:
-            self._validate(event)
+            validate_event(self, event)
         except BadMessage:
             self._pending.drop_descendants(event.cid)
             raise
@@ -302,11 +240,11 @@ class Clock:
         """Initialize an empty clock at the horizon of `checkpoints`, or at that of a partial snapshot."""
         if snapshot is not None:
             self.partial_snapshot, self.horizon = snapshot, snapshot_to_horizon(snapshot)
-            self.checkpoint_lamport = self._greatest_lamport = snapshot.lamport
+            self.checkpoint_lamport = self.greatest_lamport = snapshot.lamport
         for header, checkpoint in iter_checkpoints(checkpoints):
             self.horizon.apply_checkpoint(checkpoint)
             self.observe_checkpoint(checkpoint, header)
-            self._greatest_lamport = max(self._greatest_lamport, header.lamport)
+            self.greatest_lamport = max(self.greatest_lamport, header.lamport)
 
     def replace_with(self, other: "Clock") -> None:
         """Take over the contents of `other`, which must not be used afterward.
@@ -319,19 +257,6 @@ class Clock:
     def restore(self, event: Event) -> None:
         """Add an event that this peer validated and stored earlier. Restore events in their original order."""
         self._add(event, saved=True)
-
-    def _can_accept_without_parents(self, event: Event) -> bool:
-        """Return whether an event may be accepted on the assumption that its missing parents were pruned.
-
-        Its author's previous event must be known or below the horizon. An entry must have the issuer's entry as a
-        parent, because entries are never pruned.
-        """
-        header = event.header
-        if header.lamport > self._greatest_lamport + LAMPORT_GAP_MAX:
-            return False
-        if header.prev is None:
-            return self._has_issuer_entry_as_parent(event)
-        return self.horizon.covers_seq(header.author, header.seq - 1) or self.has_event(header.prev)
 
     def _find_missing_predecessors(self, event: Event) -> list[Cid]:
         header = event.header
@@ -354,7 +279,7 @@ class Clock:
                     continue
                 self._pending.remove(event)
                 try:
-                    self._validate(event)
+                    validate_event(self, event)
                 except BadMessage:  # it could not be validated until its parents arrived
                     self._pending.drop_descendants(event.cid)
                     continue
@@ -363,58 +288,15 @@ class Clock:
                 queue.append(event.cid)
         return unblocked
 
-    def _validate(self, event: Event) -> None:
-        header = event.header
-        if header.coterie is None:
-            if event.cid != self.coterie or not (event.ops and isinstance(event.ops[0], Genesis)):
-                raise BadMessage("the genesis belongs to another coterie")
-            return
-        if header.coterie != self.coterie:
-            raise BadMessage("the event belongs to another coterie")
-        predecessors = [self.header(cid) for cid in header.parents]
-        if header.prev is None:
-            self._validate_entry(event)
-        else:
-            prev = self.header(header.prev)
-            if prev is not None and (prev.author != header.author or prev.seq + 1 != header.seq):
-                raise BadMessage("event: prev is not the author's previous event")
-            predecessors.append(prev)
-        self._validate_lamport(header, [predecessor.lamport for predecessor in predecessors if predecessor is not None])
-
-    def _validate_lamport(self, header: Header, parent_lamports: Sequence[int]) -> None:
-        """Raise BadMessage if the event's Lamport time is invalid.
-
-        Once peers may prune, a peer that lacks a parent cannot check the exact value. Peers that have the parent must
-        accept the same events, so all peers check only an upper bound.
-        """
-        if (
-            header.lamport > self._greatest_lamport + LAMPORT_GAP_MAX
-            if self.checkpoint_lamport
-            else header.lamport != 1 + max(parent_lamports)
-        ):
-            raise BadMessage("event: lamport is inconsistent with its parents")
-
-    def _validate_entry(self, event: Event) -> None:
-        join = event.ops[0] if event.ops else None
-        if not isinstance(join, Join):
-            raise BadMessage("the author's first event does not start with a join")
-        check_join_untrusted(join, self.coterie, event.header.author, event.header.time_ms)
-        if not self._has_issuer_entry_as_parent(event):
-            raise BadMessage("join: no parent of the event makes the certificate's issuer an admin")
-
-    def _has_issuer_entry_as_parent(self, event: Event) -> bool:
-        """Return whether one of the parents of an entry is the entry that made the certificate's issuer an admin."""
-        join = event.ops[0] if event.ops else None
-        entries = self.entries.get(join.certificate.issuer, {}) if isinstance(join, Join) else {}
-        return any(entries.get(parent, False) for parent in event.header.parents)
-
     def _add(self, event: Event, *, saved: bool = False) -> None:
         header = event.header
         self._recent[header.cid] = header
         self._evict_recent(saved)
         self.count += 1
         self.bytes_by_author[header.author] += len(event.data)
-        self._greatest_lamport = max(self._greatest_lamport, header.lamport)
+        # Nothing has validated the Lamport time of a transferred event below the horizon.
+        lamport = min(header.lamport, self.horizon.lamport) if self.horizon.covers(header) else header.lamport
+        self.greatest_lamport = max(self.greatest_lamport, lamport)
         if header.prev is not None and has_permanent_op(event.ops):
             self.permanent_events[event.cid] = header
         if event.cid in self.permanent_events or not self.horizon.covers(header):
@@ -507,72 +389,6 @@ class Clock:
         required = [cast(Header, self.header(cid)) for cid in required_cids]
         heads = [head for head in self.eligible_heads if head.cid not in required_cids]
         return sorted([*required, *heads][:PARENTS_MAX], key=_newest_first)
-
-    def is_ancestor(self, older: Cid, newer: Header, *, include_below_horizon: bool = False) -> bool:
-        """Return whether `older` is in the causal past of `newer`. The search stops at the Lamport time of `older`.
-
-        Paths through events below the horizon are ignored unless `include_below_horizon` is set.
-        """
-        target = self.header(older)
-        return target is not None and self.has_any_ancestor(
-            newer, (target,), include_below_horizon=include_below_horizon
-        )
-
-    def precedes(self, older: Header, newer: Header) -> bool:
-        """Return whether `older` precedes `newer`.
-
-        The result is that of `is_ancestor`, except that an event below the horizon precedes all events with a greater
-        Lamport time.
-        """
-        if self.horizon.covers(older):
-            return older.lamport < newer.lamport
-        return self.is_ancestor(older.cid, newer)
-
-    def is_valid_tip(self, tip: Tip, author: PeerId) -> bool:
-        """Return whether `tip` identifies a known event of `author`."""
-        header = self.header(tip.cid)
-        return header is not None and (header.author, header.seq) == (author, tip.seq)
-
-    def is_covered_by(self, event: Header, tip: Tip) -> bool:
-        """Return whether `event` is the event `tip` or precedes it in the log. Both must have the same author.
-
-        The `prev` chain is followed only in the forked part of a log. The genesis precedes every branch.
-        """
-        if event.seq > tip.seq:
-            return False
-        if event.coterie is None or event.seq < self.forks.get(event.author, SEQ_MAX + 1):
-            return True
-        branch = self._branches.setdefault(tip.cid, [tip.cid])
-        while len(branch) <= tip.seq - event.seq:
-            header = self.header(branch[-1])
-            if header is None or header.prev is None:  # a second entry can fork a log after it was pruned
-                return self.horizon.covers(event)
-            branch.append(header.prev)
-        return branch[tip.seq - event.seq] == event.cid
-
-    def has_any_ancestor(
-        self, newer: Header, older: Iterable[EventRef], *, include_below_horizon: bool = False
-    ) -> bool:
-        """Return whether any event in `older` is in the causal past of `newer`, using a single traversal."""
-        targets = {event.cid: event.lamport for event in older if event.lamport < newer.lamport}
-        if not targets:
-            return False
-        least_lamport = min(targets.values())
-        seen: set[Cid] = set()
-        stack = [newer]
-        while stack:
-            header = stack.pop()
-            for cid in header.parents if header.prev is None else (*header.parents, header.prev):
-                if cid in targets:
-                    return True
-                parent = self.header(cid)
-                if cid in seen or parent is None or parent.lamport <= least_lamport:
-                    continue
-                if self.horizon.covers(parent) and not include_below_horizon:
-                    continue
-                seen.add(cid)
-                stack.append(parent)
-        return False
 
 
 def _newest_first(header: Header) -> tuple[int, Cid]:

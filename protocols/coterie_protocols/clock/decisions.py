@@ -132,7 +132,7 @@ DecisionValue = RunValue | VoterChange | Confirmation
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """A value that a quorum has accepted. The op is valid because of its signatures, whoever its author is.
+    """A value that a quorum has accepted. The op is valid if it has their signatures and a voter wrote it.
 
     `epoch` is the position at which the voters were appointed. `signatures` has one item for each of these voters,
     which is empty if the voter did not sign.

@@ -67,11 +67,15 @@ class HorizonPartIndex:
 
 
 def iter_checkpoints(events: Iterable[Event]) -> Iterator[tuple[Header, Checkpoint]]:
-    """Yield the checkpoints in `events` with their complete horizons. Parts must precede their checkpoint."""
+    """Yield the checkpoints in `events` with their complete horizons. Parts must precede their checkpoint.
+
+    Only the last checkpoint of an event counts, because no other has been validated.
+    """
     parts = HorizonPartIndex()
     for event in events:
         for op in event.ops:
             if isinstance(op, HorizonPart):
                 parts.add(event.header, op)
-            elif isinstance(op, Checkpoint) and (checkpoint := parts.assemble(op)) is not None:
-                yield event.header, checkpoint
+        last = next((op for op in reversed(event.ops) if isinstance(op, Checkpoint)), None)
+        if last is not None and (checkpoint := parts.assemble(last)) is not None:
+            yield event.header, checkpoint

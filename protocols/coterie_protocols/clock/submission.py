@@ -15,6 +15,8 @@ RULES_V2: Final = 2
 """The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
 RULES_V3: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
+RULES_V4: Final = 4
+"""The first version under which a schedule or pruning justifies only the cancels that it can require."""
 
 
 TaskRole = Literal["", "nested", "open", "lock", "close"]

@@ -11,6 +11,7 @@ from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.encoding import Cid, encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, verify_untrusted
+from coterie_protocols.membership.authority import Authority
 
 VOTE_DOMAIN: Final = b"coterie/vote/1\n"
 
@@ -28,6 +29,11 @@ def is_signed_by(voter: PeerId, message: bytes, signature: bytes) -> bool:
     return True
 
 
+def is_by_former_voter(header: Header, authority: Authority) -> bool:
+    """Return whether an event's author was removed, or had no role that allows it to vote or to choose the voters."""
+    return not (authority.had_role(header, "work") or authority.had_role(header, "admin"))
+
+
 @dataclass(slots=True)
 class DecisionRecord:
     """A decision and the header of its event."""
@@ -37,9 +43,12 @@ class DecisionRecord:
     _verdict: tuple[Sequence[PeerId], bool] = field(default=((), False), compare=False)
 
     def is_certified_by(self, voters: Sequence[PeerId]) -> bool:
-        """Return whether a quorum of these voters signed the decision."""
+        """Return whether a quorum of these voters signed the decision, and one of them wrote it.
+
+        A signature has no position in a log. Only the event shows whether its voter had been removed by then.
+        """
         if self._verdict[0] != voters:
-            self._verdict = voters, is_quorum(voters, self._find_signers(voters))
+            self._verdict = voters, self.header.author in voters and is_quorum(voters, self._find_signers(voters))
         return self._verdict[1]
 
     def _find_signers(self, voters: Sequence[PeerId]) -> list[PeerId]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Decision, Grant, SetVoters, VoterChange
 from coterie_protocols.clock.event import Header
-from coterie_protocols.consensus.certificates import DecisionRecord
+from coterie_protocols.consensus.certificates import DecisionRecord, is_by_former_voter
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -78,7 +78,14 @@ class CoterieSequence:
             value = change.op.value
             assert isinstance(value, VoterChange)
             candidates.append((change.header, Epoch(change.op.slot.position, value.voters, None, value.nonce), change))
-        candidates.sort(key=lambda item: (item[1].position, authority.is_after_removal(item[0]), item[0].cid))
+        candidates.sort(
+            key=lambda item: (
+                item[1].position,
+                not item[1].forced_by,
+                is_by_former_voter(item[0], authority),
+                item[0].cid,
+            )
+        )
         epochs = [Epoch(0, (self.founder,))]
         for _, epoch, record in candidates:
             if epoch not in epochs and (record is None or _is_valid(record, epochs, authority)):
@@ -145,10 +152,11 @@ def _get_order(record: DecisionRecord) -> tuple[int, Cid]:
 def _is_valid(record: DecisionRecord, epochs: Sequence[Epoch], authority: Authority) -> bool:
     op = record.op
     if op.slot.sequence == COTERIE_SEQUENCE:
-        # A removed voter still has its key, but must not be able to continue an epoch that has ended.
+        # Earlier voters still have their keys. Only one that may have been restored can continue an epoch that has
+        # ended, and never past the voters that an admin has forced.
         later = (epoch for epoch in epochs if op.epoch < epoch.position <= op.slot.position)
-        if op.epoch >= op.slot.position or (
-            authority.is_after_removal(record.header) and any(not _begins(op, item) for item in later)
+        if op.epoch >= op.slot.position or any(
+            item.forced_by or (not _begins(op, item) and is_by_former_voter(record.header, authority)) for item in later
         ):
             return False
     return any(epoch.position == op.epoch and record.is_certified_by(epoch.voters) for epoch in epochs)

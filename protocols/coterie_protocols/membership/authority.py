@@ -25,7 +25,7 @@ from coterie_protocols.membership.entries import Member as Member
 from coterie_protocols.membership.entries import build_rules_op as build_rules_op
 from coterie_protocols.membership.entries import extract_authority_ops as extract_authority_ops
 from coterie_protocols.membership.ranking import find_mixed_entries, find_secondary_keys, rank_peers
-from coterie_protocols.membership.role_history import LogOrder, RoleHistory, UnforkedLogOrder
+from coterie_protocols.membership.role_history import AdminAction, LogOrder, RoleHistory, UnforkedLogOrder
 
 REVOKED_INVITATION_REASON: Final = "its invitation had been revoked"
 NO_ROLE_HISTORIES: Final[RoleHistories] = {}
@@ -149,6 +149,21 @@ class Authority:
         if former is not None:
             return former.by == issuer and bool(declarations)
         return not self.get_role_changes(issuer) or self.has_role(issuer, "admin")
+
+    def find_unconfirmed_departures(self) -> dict[PeerId, AdminAction[Remove]]:
+        """Return the only self-removal of each former admin that no other admin has removed.
+
+        Admins with a recovery key are omitted, because a removal by another admin would revoke that key.
+        """
+        key_issuers = {header.author for header, _ in self._recovery_keys}
+        return {
+            peer: history.removals[0]
+            for peer, history in self._role_histories.items()
+            if history.was_admin
+            and len(history.removals) == 1
+            and not history.is_removed_by_others
+            and peer not in key_issuers
+        }
 
     def find_overused_invitations(self) -> list[list[Member]]:
         """Return the members of each invitation that was used too often, as can happen during a network partition."""

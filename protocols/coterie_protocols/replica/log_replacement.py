@@ -5,6 +5,9 @@ clock twice: first with the partial snapshot, and later with the full clock.
 
 The events are collected in a staging clock, which replaces the local clock atomically once it is complete and contains
 all permanent events. A daemon that is killed in the meantime keeps its old clock, and an invalid clock leaves no trace.
+
+A checkpoint does not prove that a clock has the notes, decisions and runs that must be retained. A peer therefore
+replaces its clock only if it has to, and lets only an admin send one that omits any of these that the peer knows.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -46,6 +49,7 @@ class LogReplacement:
     def _create_staging_clock(self) -> None:
         local_clock, state, _ = self._local
         self._lost_ms = 0  # time of our newest event that other members have and we lost
+        self._is_needed = False
         self._clock = Clock(local_clock.coterie, self._staged)
         self._clock.accepts_below_horizon = True
         self._state = State(self._clock, keeps_pruned_runs=state.keeps_pruned_runs)
@@ -55,18 +59,35 @@ class LogReplacement:
         """Start a staging clock at the horizon of the checkpoints. Raise BadMessage if the checkpoints are invalid.
 
         If this peer keeps pruned runs, their events are copied into the staging clock. A horizon with many parts
-        arrives in several frames, so this method may be called repeatedly.
+        arrives in several frames, so this method may be called repeatedly. If this peer has all pruned events, nothing
+        starts, and the events that follow are an ordinary response.
         """
         coterie = self._local[0].coterie
         if not checkpoints or not all(_is_checkpoint(event, coterie) for event in checkpoints):
             raise BadMessage("forgotten: expected checkpoint events")
+        received = *self._checkpoints, *checkpoints
+        self._is_needed |= any(self._lacks_events_of(op) for _, op in iter_checkpoints(received))
+        has_parts = any(isinstance(op, HorizonPart) for event in checkpoints for op in event.ops)
+        if self.source is None and not self._is_needed and not has_parts:
+            return
         self.start_unpruned(source, reaction)
-        self._checkpoints = *self._checkpoints, *checkpoints
+        self._checkpoints = received
         if len(self._checkpoints) > CHECKPOINT_EVENTS_MAX:
             raise BadMessage("forgotten: too many checkpoints")
         self._clock.start_from(self._checkpoints)
         if self._local[1].keeps_pruned_runs:
             self.ingest(self._collect_old_events(), reaction)
+
+    def _lacks_events_of(self, op: Checkpoint) -> bool:
+        """Return whether the local clock lacks events below a horizon, or has other branches than its author."""
+        clock = self._local[0]
+        return (
+            clock.partial_snapshot is not None
+            or any(
+                author not in clock.frontier or clock.frontier[author].seq < seq for author, seq in op.horizon.items()
+            )
+            or op.permanent_fingerprint != clock.compute_permanent_fingerprint(op.horizon)
+        )
 
     def start_unpruned(self, source: PeerId, reaction: Reaction) -> None:
         """Start a staging clock without a horizon."""
@@ -124,8 +145,13 @@ class LogReplacement:
         for event in events:
             for inserted in self._clock.insert(event, in_response=True):
                 self._stage(inserted, reaction)
-            if event.header.author == self._key.peer_id and not self._local[0].has_event(event.cid):
+            if event.header.author == self._key.peer_id and self._was_lost(event.header):
                 self._lost_ms = max(self._lost_ms, event.header.time_ms)
+
+    def _was_lost(self, header: Header) -> bool:
+        """Return whether the local clock lacks an event that it has not pruned."""
+        clock = self._local[0]
+        return not clock.has_event(header.cid) and not (clock.partial_snapshot is None and clock.horizon.covers(header))
 
     def _stage(self, event: Event, reaction: Reaction) -> None:
         self._credentials.add_event(event)
@@ -150,7 +176,7 @@ class LogReplacement:
         `force`, our events that depend on the missing events are replayed, because no other peer could accept them.
         """
         checkpoints = list(iter_checkpoints(self._checkpoints))
-        has_checkpoint = bool(checkpoints) or not self._checkpoints
+        has_checkpoint = (bool(checkpoints) and self._is_needed) or not self._checkpoints
         if (
             not has_checkpoint
             or not all(self._is_valid_checkpoint(*checkpoint) for checkpoint in checkpoints)
@@ -166,6 +192,9 @@ class LogReplacement:
             with suppress(BadMessage):  # it descends from an event that the other members rejected
                 self.ingest([event], reaction)
         clock, state, credentials = self._local
+        if self._checkpoints and not self._may_omit_events() and self._omits_known_events():
+            self.abort(reaction)
+            raise BadMessage("the received clock lacks members, notes, decisions or results that must be retained")
         if clock.partial_snapshot is not None and not self._covers(clock):
             if not force or self._key.peer_id not in self._clock.frontier:
                 self.abort(reaction)
@@ -178,6 +207,28 @@ class LogReplacement:
         checkpoint_cids = tuple(event.cid for event in self._checkpoints)
         reaction.effects += [ViewChanged(None), ReplaceLog(checkpoint_cids, new_run_ids, clock.partial_snapshot)]
         self._reset()
+
+    def _may_omit_events(self) -> bool:
+        """Return whether the source is an admin, or this peer was restored and has events that no other can accept."""
+        states = self._local[1], self._state
+        is_admin = all(self.source and state.authority.has_role(self.source, "admin") for state in states)
+        return is_admin or (bool(self._lost_ms) and self._local[0].partial_snapshot is None)
+
+    def _omits_known_events(self) -> bool:
+        """Return whether the staging clock lacks something that every member retains and that this peer can check."""
+        clock, state, _ = self._local
+        horizon, authority = self._clock.horizon, self._state.authority
+        runs = filter(None, map(state.get_submitted_run, horizon.retained_runs))
+        absent = (clock.header(cid) for run in runs for cid in run.get_events() if not self._clock.has_event(cid))
+        missing = (*filter(None, absent), *state.find_notes_missing_from(self._state))
+        forks = clock.forks.keys() | self._clock.forks.keys()  # the source may not know this peer's branch
+        known, received = state.sequence, self._state.sequence
+        return (
+            any(horizon.covers(header) and header.author not in forks for header in missing)
+            or not horizon.seqs.keys() <= self._clock.entries.keys()
+            or not set(known.get_epochs(authority)) <= set(received.get_epochs(authority))
+            or known.get_next_position(authority) > received.get_next_position(authority)
+        )
 
     def _replay_lost_events(self, reaction: Reaction) -> Mapping[RunId, RunId]:
         """If this peer lost the tail of its log, replay the events that it wrote afterward. Return the new run ids."""

@@ -159,7 +159,7 @@ class MemberRequests:
 
         An op has no effect if its target outranks this peer or is the last admin.
         """
-        if isinstance(op, SetSuccessor) or self._takes_effect(op, self._simulate(op, self.me)):
+        if isinstance(op, SetSuccessor) or self._takes_effect(op, self.simulate(op, self.me)):
             return
         if op.member == self.me:
             raise UserError(
@@ -171,14 +171,14 @@ class MemberRequests:
         )
 
     def _would_succeed(self, peer: PeerId, op: Remove | SetRoles) -> bool:
-        return peer != op.member and self._takes_effect(op, self._simulate(op, peer))
+        return peer != op.member and self._takes_effect(op, self.simulate(op, peer))
 
     def _takes_effect(self, op: Remove | SetRoles, authority: Authority) -> bool:
         if isinstance(op, Remove):
             return op.member in authority.former
         return op.member in authority.members and authority.members[op.member].roles == frozenset(op.roles)
 
-    def _simulate(self, op: AdminOp, author: PeerId) -> Authority:
+    def simulate(self, op: AdminOp, author: PeerId) -> Authority:
         """Return the authority that would result if `author` wrote the op now."""
         tip, last = self.clock.frontier[author], None if isinstance(op, SetSuccessor) else op.last
         lamport = 1 + max(head.lamport for head in self.clock.heads)

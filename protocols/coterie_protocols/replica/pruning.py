@@ -1,8 +1,8 @@
 """Pruning of the clock: applies the checkpoints of admins, and writes new ones.
 
 A peer does not trust another peer's claim about the age of events. It applies a checkpoint only after it has had all
-events below the horizon for a week. The exception is log replacement, in which a lagging peer adopts a member's whole
-clock.
+events below the horizon for a week, or for its own retention period if that is shorter. The exception is log
+replacement, in which a lagging peer adopts a member's whole clock.
 """
 
 from collections import Counter
@@ -229,11 +229,11 @@ class Pruner:
     def _select_retained_runs(self) -> set[RunId]:
         """Select the old runs to retain: in progress, recently finished, repeated by a rerun in progress, or pinned."""
         authority, pinned = self.state.authority, self.state.get_notes(PINNED_RUNS_TOPIC)
-        retained = set[RunId]()
+        retained, epoch = set[RunId](), self.state.sequence.get_epochs(authority)[-1].position
         for run in self.state.runs:
             ended_ms = run.get_ended_ms(authority)
             # An open vote on a pruned run would block all later decisions of the coterie's sequence.
-            is_undecided = run.sequence == COTERIE_SEQUENCE and run.awaits_seal(authority)
+            is_undecided = run.sequence == COTERIE_SEQUENCE and run.epoch <= epoch and run.awaits_seal(authority)
             is_in_progress = ended_ms is None or not run.is_over(authority) or is_undecided
             if self._is_old(run) and (
                 is_in_progress or run.id in pinned or (ended_ms or 0) > self._history_age.retention_ms

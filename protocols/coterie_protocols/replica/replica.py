@@ -15,6 +15,7 @@ The main components are:
 - `prober`: probes suspected members
 - `removal_notices`: notifies and disconnects former members
 - `revoked_joins`: removes peers admitted by a revoked invitation
+- `departures`: confirms that an admin has left
 - `group_keys`: maintains the key shared by the current members
 - `name_publisher`: publishes this machine's name
 - `local_requests`: handles requests of the local user and runner
@@ -45,6 +46,7 @@ from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Pre
 from coterie_protocols.replica.contacts import Contacts, MemberAddresses
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.decisions import Decisions
+from coterie_protocols.replica.departures import Departures
 from coterie_protocols.replica.drain import DrainController
 from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
@@ -196,6 +198,7 @@ class Replica:
             self.me, self.state, self.presence, self._credentials, self.scheduler.get_name
         )
         self._revoked_joins = RevokedJoins(self.me, self.clock, self.state, self.presence, self._event_log)
+        self._departures = Departures(self.me, self.clock, self.state, self._event_log, members.simulate)
         self._name_publisher = NamePublisher(self.me, settings.name, self.state, self.presence)
         blob_copies = BlobReplication(self.scheduler.candidates)
         self._decisions = Decisions(blob_copies, self.scheduler, self.starter, self._event_log)
@@ -482,6 +485,7 @@ class Replica:
             self.issuer_key.enroll_secondary_key(reaction)
             if not self.sync.is_receiving_response:
                 self._revoked_joins.remove_when_due(reaction)
+                self._departures.confirm(reaction)
             changed |= self._decide(reaction)
         self.group_keys.update(
             reaction, may_create=not self._recovery.is_in_progress(now) and not self.sync.is_receiving_response

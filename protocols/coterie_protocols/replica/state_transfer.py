@@ -12,7 +12,7 @@ collects the events in a staging clock, and this module decides whose messages g
 
 *Receiving a response* ends with the source's `SyncDone`, which replaces the local clock, or is aborted when the request
 times out or the source disconnects. In this state no other sync request starts, and the responses of other members are
-ignored.
+ignored. After `TRANSFER_S_MAX`, further events no longer postpone the timeout.
 
 *Downloading chunks* (`_chunk_source` is set) fetches the full clock in the background. The peer works and synchronizes
 as usual, and requests each chunk after the previous one has arrived. An empty chunk ends the download. An invalid
@@ -52,7 +52,7 @@ from coterie_protocols.sync.sync import StartupRecovery, SyncScheduler
 CHUNK_TIMEOUT_S: Final = 10.0
 """The timeout for one chunk. Members with an older release or with only a partial snapshot never respond."""
 TRANSFER_S_MAX: Final = 3_600.0
-"""The time limit for a whole transfer, so that an endless stream of chunks cannot block a retry with another member."""
+"""The time limit for a whole transfer, so that an endless stream of events cannot block a retry with another member."""
 COMPLETE_CLOCK_TIMEOUT_S: Final = 600.0
 """How long to wait for a clock that covers the snapshot. After that, the missing events count as fabricated or lost."""
 
@@ -84,7 +84,7 @@ class StateTransfer:
         self._snapshot_source: PeerId | None = None
         """The member that sent the partial snapshot."""
         self._attempts = 0
-        self._chunk_deadline = self._transfer_deadline = float("-inf")
+        self._chunk_deadline = self._transfer_deadline = self._response_deadline = float("-inf")
         self._started_at = float("inf")
 
     def is_in_progress(self, peer: PeerId) -> bool:
@@ -97,6 +97,8 @@ class StateTransfer:
             peer == self._chunk_source or self._sync.has_open_request(peer)
         ):
             return
+        if self._log_replacement.source is None:
+            self._response_deadline = reaction.now.monotonic + TRANSFER_S_MAX
         if isinstance(message, PartialSnapshot):
             if not self._event_exchange.accepts_snapshot_from(peer):
                 return
@@ -105,7 +107,7 @@ class StateTransfer:
         else:
             checkpoints = [self._event_log.decode(data, reaction) for data in message.checkpoints]
             self._log_replacement.start(peer, checkpoints, reaction)
-        self._sync.is_replacing_log = peer != self._chunk_source
+        self._sync.is_replacing_log = self._log_replacement.source not in (None, self._chunk_source)
 
     def on_response(self, peer: PeerId, message: Events | SyncDone, reaction: Reaction) -> None:
         """Handle a frame of a sync response. Raise BadMessage if it is invalid.
@@ -117,7 +119,8 @@ class StateTransfer:
                 self._sync.finish_request(peer)
         elif isinstance(message, Events):
             self._log_replacement.ingest([self._event_log.decode(data, reaction) for data in message.events], reaction)
-            self._sync.record_progress(peer, reaction.now.monotonic)
+            if reaction.now.monotonic < self._response_deadline:
+                self._sync.record_progress(peer, reaction.now.monotonic)
             self._recovery.extend(reaction.now.monotonic)
         else:
             self._log_replacement.complete(reaction)

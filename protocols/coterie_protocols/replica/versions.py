@@ -7,13 +7,19 @@ member is offline. A run keeps the rules under which it was submitted.
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RULES_V2, RULES_V3, Note
+from coterie_protocols.clock.submission import RULES_V4
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.vouching import may_vouch
-from coterie_protocols.sync.messages import FINALITY_VERSION, PEOPLE_VERSION, TRANSITIONS_VERSION
+from coterie_protocols.sync.messages import (
+    FINALITY_VERSION,
+    PEOPLE_VERSION,
+    STRICT_CANCELS_VERSION,
+    TRANSITIONS_VERSION,
+)
 
 
 @dataclass(slots=True)
@@ -57,7 +63,9 @@ class MemberVersions:
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""
-        return RULES_V2 if self.find_outdated() else RULES_V3
+        if self.find_outdated():
+            return RULES_V2
+        return RULES_V3 if self.find_outdated(STRICT_CANCELS_VERSION) else RULES_V4
 
     def _get_version(self, peer: PeerId) -> int:
         if peer == self.me:

@@ -14,6 +14,7 @@ from typing import Final
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Expand, RunId, Submit, TaskSpec
+from coterie_protocols.clock.submission import RULES_V4
 from coterie_protocols.encoding import Cid
 
 SCHEDULE: Final = "schedule"
@@ -109,9 +110,10 @@ class AutomaticCancels:
         expansions that were not accepted, which anyone can write.
         """
         horizon, is_partial = self._clock.horizon, self._clock.partial_snapshot is not None
-        if run[0].lamport <= horizon.lamport and (not is_partial or horizon.covers(header)):
-            return True  # the justifying event may have been pruned
-        if self._is_replaced_by_schedule(header, run[1]):
+        is_old = run[0].lamport <= horizon.lamport and (not is_partial or horizon.covers(header))
+        if is_old and _may_depend_on_pruned_event(op, run[1], is_ungrouped=is_ungrouped):
+            return True
+        if self._is_replaced_by_schedule(header, op, run[1]):
             return True
         if is_ungrouped:
             return False
@@ -127,8 +129,10 @@ class AutomaticCancels:
             if reference.cid == submission.cid or self._knows_any(header, [reference])
         )
 
-    def _is_replaced_by_schedule(self, header: Header, submit: Submit) -> bool:
+    def _is_replaced_by_schedule(self, header: Header, op: Cancel, submit: Submit) -> bool:
         """Return whether the event also submits the next scheduled run of the same workflow."""
+        if op.task and submit.rules >= RULES_V4:
+            return False  # the `work` role suffices to cancel a task, so the new submission may have no effect
         _, workflows = self._scheduled.get(header.cid, (0, set[str]()))
         return submit.event == SCHEDULE and submit.trigger_key is not None and submit.trigger_key.workflow in workflows
 
@@ -156,6 +160,13 @@ class AutomaticCancels:
         if snapshot is not None and any(reference.lamport <= snapshot.lamport for reference in references):
             return True
         return self._clock.has_any_ancestor(header, references)
+
+
+def _may_depend_on_pruned_event(op: Cancel, submit: Submit, *, is_ungrouped: bool) -> bool:
+    """Return whether a competitor, the next scheduled run or a shared registration could have permitted the cancel."""
+    if submit.rules < RULES_V4 or not is_ungrouped:
+        return True
+    return not op.task and submit.trigger_key is not None and (submit.event == SCHEDULE or submit.forge_order is None)
 
 
 def _are_competitors(reference: _GroupReference, op: Cancel) -> bool:

@@ -25,7 +25,7 @@ from typing import Literal, NamedTuple
 
 from coterie_protocols.clock.decisions import CONFIRMED_EVENTS_MAX, COTERIE_SEQUENCE, Confirmation
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.ops import MS_MAX, RunId
 from coterie_protocols.clock.submission import TransitionRef
 from coterie_protocols.clock.transitions import (
     TRANSITIONS_BYTES_MAX,
@@ -137,13 +137,21 @@ class ChainIndex:
         children, pending = self._chains[chain].children if chain in self._chains else {}, dict[str, Link]()
         parents = [tip.transition.id if tip else ""]
         for parent in parents:  # the list grows during the loop
+            previous = pending.get(parent, tip)
             for link in sorted(children.get(parent, ()), key=lambda item: item.header.cid):
                 transition = link.transition
                 is_new = transition.id not in pending and transition.id != parents[0]
+                is_new = is_new and (previous is None or self._advances(previous.transition, transition, authority))
                 if is_new and is_note_authorized(link.header, transition.topic, "", "", authority):
                     pending[transition.id] = link
                     parents.append(transition.id)
         return parents[0], pending
+
+    def _advances(self, parent: Transition, child: Transition, authority: Authority) -> bool:
+        """Return False for a child that may close a cycle, which the voters would confirm forever."""
+        if child.position == parent.position == MS_MAX:
+            return self._find_confirmed(child.ref, authority) is None
+        return child.position > parent.position
 
     def get_pending_branch(self, chain: str, authority: Authority, preferred: Container[str] = ()) -> list[Link]:
         """Return the pending transitions from the tip to the one observed last, if possible among the `preferred`."""

@@ -27,10 +27,12 @@ class CheckpointIndex:
 
     def add(self, header: Header, op: Checkpoint | HorizonPart, authority: Authority) -> None:
         """Record a checkpoint, or a part of the horizon of a later checkpoint."""
+        is_by_admin = self._clock.entered_as_admin(header.author) or authority.had_role(header, "admin")
         if isinstance(op, HorizonPart):
-            self._parts.add(header, op)
+            if is_by_admin:  # the event is read at startup without validation, with any checkpoint that it has
+                self._parts.add(header, op)
             return
-        if self._clock.entered_as_admin(header.author) or authority.had_role(header, "admin"):
+        if is_by_admin:
             self._clock.observe_checkpoint(op, header)
         if (assembled := self._parts.assemble(op)) is not None:
             self.by_event[header.cid] = header, assembled

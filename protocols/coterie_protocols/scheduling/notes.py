@@ -6,7 +6,7 @@ rule for each topic.
 """
 
 from bisect import insort
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -113,6 +113,16 @@ class NoteIndex:
         keys = (by_author for topic in self._notes.values() for by_author in topic.values())
         replaced = {header.cid for entries in self._replaced.values() for _, _, header in entries}
         return replaced | {header.cid for by_author in keys for _, _, header in by_author.values()}
+
+    def find_missing_from(self, other: "NoteIndex", authority: Authority) -> Iterator[Header]:
+        """Yield the events of the authorized notes that are newer than what `other` has from the same author."""
+        for topic, keys in self._notes.items():
+            for key, by_author in keys.items():
+                known = other._notes.get(topic, {}).get(key, {})
+                for author, (order, value, header) in by_author.items():
+                    is_newer = author not in known or known[author][0] < order
+                    if is_newer and is_note_authorized(header, topic, key, value.text, authority):
+                        yield header
 
     def get_topic(self, topic: str, authority: Authority) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""

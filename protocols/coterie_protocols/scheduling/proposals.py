@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
-from coterie_protocols.clock.decision_encoding import LEASE_MS_MAX, decided_to_value
+from coterie_protocols.clock.decision_encoding import LEASE_MS_MAX, decided_to_value, parse_decided_untrusted
 from coterie_protocols.clock.decisions import (
     COTERIE_SEQUENCE,
     Abort,
+    DecisionValue,
     Discard,
     Ending,
     Grant,
@@ -23,6 +24,7 @@ from coterie_protocols.clock.decisions import (
 )
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, truncate_reason
 from coterie_protocols.encoding import encode
+from coterie_protocols.errors import BadMessage
 from coterie_protocols.scheduling.deployment_order import is_later_state, list_ref_groups
 from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
 from coterie_protocols.scheduling.run import Run
@@ -186,4 +188,14 @@ def _shrink_to_fit(value: _V) -> _V | None:
     """Drop the reasons and claims of tasks without a result if the value is too large. None if that is not enough."""
     brief = {key: Ending(item.status) if isinstance(item, Ending) else item for key, item in value.outcomes.items()}
     candidates = (value, replace(value, outcomes=brief))
-    return next((item for item in candidates if len(encode(decided_to_value(item))) <= VALUE_BYTES_MAX), None)
+    return next((item for item in candidates if is_recordable(item)), None)
+
+
+def is_recordable(value: DecisionValue) -> bool:
+    """Return whether other peers would accept an event with a decision for this value."""
+    encodable = decided_to_value(value)
+    try:
+        parse_decided_untrusted(encodable)
+    except BadMessage:
+        return False
+    return len(encode(encodable)) <= VALUE_BYTES_MAX

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Slot
-from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.ops import MS_MAX, RunId
 from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.consensus.sequence import Epoch
@@ -31,7 +31,11 @@ class Quorum:
     presence: Presence
 
     def get_election(self, sequence: str) -> Election | None:
-        """Return the next election of a sequence, or None if the sequence or its voters are unknown."""
+        """Return the next election of a sequence, or None if it or its voters are unknown, or it has no slot left."""
+        election = self._find_election(sequence)
+        return election if election is not None and election.slot.position <= MS_MAX else None
+
+    def _find_election(self, sequence: str) -> Election | None:
         authority, shared = self.state.authority, self.state.sequence
         if sequence == COTERIE_SEQUENCE:
             slot = Slot(sequence, shared.get_next_position(authority))
@@ -51,7 +55,8 @@ class Quorum:
     def get_epoch(self, run: Run) -> Epoch | None:
         """Return the epoch whose voters make the next decision about a run, if it is known."""
         if run.sequence == COTERIE_SEQUENCE:
-            return self.state.sequence.get_epochs(self.state.authority)[-1]
+            current = self.state.sequence.get_epochs(self.state.authority)[-1]
+            return current if current.position >= run.epoch else None  # the decisions of earlier voters would not count
         return self.state.sequence.get_epoch_for_run(run.epoch, self.state.authority)
 
     def is_reachable(self, peer: PeerId) -> bool:

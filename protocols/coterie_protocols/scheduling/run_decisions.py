@@ -19,7 +19,7 @@ from coterie_protocols.clock.decisions import (
 )
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import RULES_V3, RunId, Submit, TaskSpec
-from coterie_protocols.consensus.certificates import DecisionRecord
+from coterie_protocols.consensus.certificates import DecisionRecord, is_by_former_voter
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.task import ClaimRecord, TaskAttemptState, TaskRecord
@@ -76,7 +76,7 @@ class RunDecisions:
 
     def get_fixed_state(self, task: str) -> TaskAttemptState | None:
         """Return the state of a task if a decision has fixed it."""
-        if not self.fixed:
+        if not self.fixed and self.seal is None:
             return None
         return self.fixed.get(compute_task_key(task), None if self.seal is None else _NOT_IN_SEAL)
 
@@ -93,8 +93,12 @@ class RunEvents:
     cancels: Iterable[Cid]
 
     @cached_property
-    def _tasks_by_key(self) -> Mapping[str, TaskRecord]:
-        return {compute_task_key(task): record for task, record in self.tasks.items()}
+    def _tasks_by_key(self) -> Mapping[str, list[TaskRecord]]:
+        """Keys are short, and any member can write an op about a task whose name has the key of another."""
+        records: dict[str, list[TaskRecord]] = {}
+        for task, record in sorted(self.tasks.items()):
+            records.setdefault(compute_task_key(task), []).append(record)
+        return records
 
     def has_all(self, value: RunValue) -> bool:
         """Return whether all events that a value names have arrived."""
@@ -111,11 +115,11 @@ class RunEvents:
     def _resolve_outcomes(self, outcomes: Outcomes) -> dict[str, TaskAttemptState] | None:
         states: dict[str, TaskAttemptState] = {}
         for key, outcome in outcomes.items():
-            record = self._tasks_by_key.get(key) or TaskRecord()
-            state = (
+            candidates = (
                 _resolve_result(record, outcome) if isinstance(outcome, Result) else _resolve_ending(record, outcome)
+                for record in self._tasks_by_key.get(key) or [TaskRecord()]
             )
-            if state is None:
+            if (state := next(filter(None, candidates), None)) is None:
                 return None
             states[key] = state
         return states
@@ -147,7 +151,7 @@ def resolve_decisions(valid: Iterable[DecisionRecord], events: RunEvents, author
 
     def get_precedence(record: DecisionRecord) -> tuple[bool, int, int, Cid]:
         op = record.op
-        is_late_seal = isinstance(op.value, Seal) and authority.is_after_removal(record.header)
+        is_late_seal = isinstance(op.value, Seal) and is_by_former_voter(record.header, authority)
         return is_late_seal, op.slot.position, -op.epoch, record.header.cid
 
     for record in sorted(valid, key=get_precedence):

@@ -284,12 +284,14 @@ class RunRecords(DroppableRecords):
         done = self.get_task_state(task, authority).done
         if done is None or done.op.status != "success":
             return ()
+        is_decided, linked = self.is_decided(task, authority), (done.header.cid, done.header.prev)
+        # A decision names only the result, so the events that the result's hash covers take precedence.
         expansions = {
-            cid: op.tasks
+            (is_decided and cid not in linked, cid): op.tasks
             for cid, (header, op) in self._records[task].expands.items()
             if op.claim == done.op.claim
             and header.author == done.header.author
-            and (authority.had_role(header, "work") or self.is_decided(task, authority))
+            and (cid in linked or header.seq < done.header.seq if is_decided else authority.had_role(header, "work"))
         }
         return expansions[min(expansions)] if expansions else ()
 

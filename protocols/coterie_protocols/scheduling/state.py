@@ -157,7 +157,9 @@ class State:
             record = DecisionRecord(event.header, op)
             self.sequence.add_decision(record)
             chains |= self.chains.add_decision(record)
-            self.abort_count += isinstance(op.value, Abort) and self.authority.had_role(event.header, "work")
+            self.abort_count += isinstance(op.value, Abort) and (
+                self.authority.had_role(event.header, "work") or self.sequence.is_valid(record, self.authority)
+            )
             if op.run is not None and all(epoch.position != op.epoch for epoch in epochs):
                 self._uncertified.add(op.run)
         touched = self._reevaluate_decisions(epochs) | self._touch_waiting_runs(chains)
@@ -563,6 +565,10 @@ class State:
     def get_notes(self, topic: str) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""
         return self._notes.get_topic(topic, self.authority)
+
+    def find_notes_missing_from(self, other: "State") -> Iterable[Header]:
+        """Return the events of the notes that `other` would accept, but has neither received nor seen replaced."""
+        return self._notes.find_missing_from(other._notes, other.authority)
 
     def get_note(self, topic: str, key: str) -> NoteValue | None:
         """Return the note for one key."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from coterie_protocols.clock.decisions import Discard, Ending
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Claim, Done, Expand, Release, Status, TaskSpec
+from coterie_protocols.clock.ops import ATTEMPT_MAX, Claim, Done, Expand, Release, Status, TaskSpec
 from coterie_protocols.encoding import Cid, Value
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.assignment import compute_claim_order
@@ -105,6 +105,7 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
     claim has the lowest `order` wins. A failure is final only after `retries` are used up.
 
     If the holder loses the `work` role, the next attempt opens. If `once` is set, the task is marked as lost instead.
+    A claim of ATTEMPT_MAX counts as released, because no claim could supersede it.
     """
     attempts = _find_valid_claims(record, authority)
     discarded = find_discarded_claims(record, authority)
@@ -112,15 +113,14 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
     task_state, failures, previous = OPEN, 0, None
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
-        done = best_done.get(attempt)
+        done, is_final = best_done.get(attempt), attempt == ATTEMPT_MAX
+        released = done is None and (is_final or winner.cid in discarded or is_released(record, winner, authority))
         if done is not None:
-            if done.op.status != "failure" or failures >= retries:
+            if done.op.status != "failure" or failures >= retries or is_final:
                 return TaskAttemptState("ended", attempt, record.claims[done.op.claim], done, failures)
             failures += 1
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures)
-        elif (released := winner.cid in discarded or is_released(record, winner, authority)) or not authority.has_role(
-            winner.author, "work"
-        ):
+        elif released or not authority.has_role(winner.author, "work"):
             is_last = attempt - failures >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures, lost=is_last)
             if task_state.lost:

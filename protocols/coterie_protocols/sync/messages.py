@@ -60,6 +60,8 @@ HEARTBEATS_VERSION: Final = 6
 """The first announcement version whose senders accept a `Heartbeat` in place of an announcement."""
 PACKED_TREES_VERSION: Final = 6
 """The first version that keeps older members from the jobs of a source tree that has only a Git pack."""
+STRICT_CANCELS_VERSION: Final = 6
+"""The first version that follows version 4 of the rules."""
 VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

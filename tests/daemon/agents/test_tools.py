@@ -213,6 +213,16 @@ async def test_reads_text_files_from_artifacts(daemon: FakeDaemon):
     assert "has no file 'x'" in await call_failing_tool("get_artifact", run=RUN, name="built", file="x")
 
 
+async def test_an_error_quotes_the_names_that_a_job_chose(daemon: FakeDaemon):
+    buffer = BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        archive.writestr(INJECTED_TEXT, "")
+    daemon.artifact_contents = {"built": buffer.getvalue()}
+    error = await call_failing_tool("get_artifact", run=RUN, name="built", file="x")
+    assert {line[:2] for line in error.splitlines() if "evil.yml" in line} == {"| "}
+    assert "\x1b" not in error
+
+
 async def test_runs_are_listed_by_status_and_name(daemon: FakeDaemon):
     daemon.run_views[RUN_2] = make_run_view(RUN_2, "failure")
     assert (await call_tool("list_runs")).count("run abc") == 2

@@ -5,6 +5,7 @@ import os
 import socket
 import stat
 from collections.abc import Generator, MutableMapping
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Event
 
@@ -104,6 +105,32 @@ def test_a_rejected_client_that_disconnects_causes_no_error(
         with pytest.raises(RequestRejected, match="job steps are not allowed"):
             Client(path).status()
     assert sorted(str(entry["log_level"]) for entry in logged) == ["debug", "warning", "warning"]
+
+
+def test_rejected_clients_do_not_use_up_the_connections(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    count = 40
+    origins = iter(["job"] * count + ["elsewhere"])
+    monkeypatch.setattr(server, "find_process_origin", lambda _: next(origins))
+    monkeypatch.setattr(server.ControlServer, "connections_max", count)
+    with ExitStack() as stack:
+        for _ in range(count):
+            stack.enter_context(socket.socket(socket.AF_UNIX)).connect(str(path))
+        assert send_request(path, "GET", "/v1/health")[0] == 200
+
+
+@pytest.mark.parametrize(
+    ("request_", "status"),
+    [
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"4"),
+        (b"GET /v1/health HTTP/1.1\r\nHost: x\r\nUpgrade: h2c\r\nHTTP2-Settings: \r\n\r\n", b"200"),
+    ],
+)
+def test_no_connection_switches_to_http2(path: Path, request_: bytes, status: bytes) -> None:
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(TIMEOUT_S)
+        connection.connect(str(path))
+        connection.sendall(request_)
+        assert connection.recv(100).startswith(b"HTTP/1.1 " + status)
 
 
 def test_every_view_names_its_schema(client: Client) -> None:

@@ -1,7 +1,7 @@
 """Tests that a run link shows one run, read-only, until it is revoked, and that a badge shows only a status."""
 
 import time
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
@@ -249,3 +249,37 @@ async def test_responses_use_a_bounded_amount_of_memory_and_time(autojump_clock:
             nursery.start_soon(expect_busy, block, str(number))
         await wait_all_tasks_blocked()
         assert len(started) == 1 + limits.BUILDS_MAX
+
+
+async def download(budget: limits.Budget, client: str, requests: int) -> None:
+    """Send a response that is as large as this many requests."""
+
+    async def respond(send) -> None:
+        await send({"type": "http.response.start", "headers": []})
+        for _ in range(requests):
+            await send({"type": "http.response.body", "body": chunk})
+
+    async def discard(_: object) -> None:
+        pass
+
+    chunk = bytes(limits.LARGE_BYTES)
+    budget.admit(client)
+    await budget.respond(client, respond, discard)
+
+
+async def test_large_responses_count_even_if_the_allowance_is_used_up(mock_clock: MockClock) -> None:
+    budget, seconds, size, served = limits.Budget(), 15, 16, 0
+    for _ in range(seconds * 10):
+        mock_clock.jump(0.1)
+        with suppress(RequestRejected):
+            await download(budget, "greedy", size)
+            served += size
+        budget.admit("other")
+    assert served <= limits.CLIENT_REQUESTS_PER_S * (limits.BURST_S + seconds) + size
+
+
+async def test_a_huge_download_locks_nobody_out(mock_clock: MockClock) -> None:
+    budget = limits.Budget()
+    await download(budget, "client", 1000)
+    for client in ("client", "other"):
+        budget.admit(client)

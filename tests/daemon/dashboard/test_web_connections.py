@@ -4,10 +4,9 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import httpx
 import pytest
 import trio
-from trio.testing import open_stream_to_socket_listener
+from trio.testing import open_stream_to_socket_listener, wait_all_tasks_blocked
 
 from coterie.dashboard.web import server
 from support.web_harness import URL, WebHarness, fake_oauth_forge  # noqa: F401
@@ -58,14 +57,34 @@ async def test_links_and_people_displace_only_their_own_connections(
             assert [await read_until(feed, run) for feed in (*people, *links)] == [False, True, True] * 2
 
 
-async def test_http2_is_refused_before_a_body_is_read(web: WebHarness, listener: trio.SocketListener) -> None:
-    statuses = []
+async def test_clients_that_have_left_do_not_use_up_the_connections(
+    web: WebHarness, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nothing reads from a connection while a pipelined request waits, so its stream does not notice a disconnect."""
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(server._Listener, "connections_max", 2)
+    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(web.server.serve, web.forward, [listener])
+    link = web.links.get_url(await web.push()).removeprefix(URL)
+    for _ in range(4):
+        async with await open_stream_to_socket_listener(listener) as stream:
+            await stream.send_all(f"GET {link}/v1/feed HTTP/1.1\r\nhost: a\r\n\r\n".encode() * 2)
+            assert (await stream.receive_some()).startswith(b"HTTP/1.1 200")
+        await wait_all_tasks_blocked()
+
+
+async def test_a_stream_does_not_start_for_a_client_that_left_during_its_request(web: WebHarness) -> None:
+    link, statuses = web.links.get_url(await web.push()).removeprefix(URL), []
+    messages = [{"type": "http.disconnect"}]
+
+    async def receive():
+        return messages.pop() if messages else await trio.sleep_forever()
 
     async def send(message) -> None:
         statuses.append(message.get("status"))
+        assert statuses[0] == 400
 
+    scope = {"type": "http", "method": "GET", "path": f"{link}/v1/feed", "query_string": b"", "headers": []}
     with trio.fail_after(TIMEOUT_S):
-        async with httpx.AsyncClient(http1=False, http2=True, trust_env=False, verify=False) as client:
-            assert (await client.get(f"http://127.0.0.1:{listener.socket.getsockname()[1]}/")).status_code == 505
-        await web.app({"type": "http", "http_version": "2", "method": "POST", "path": "/"}, trio.sleep_forever, send)
-    assert statuses[0] == 505
+        await web.app(scope, receive, send)
+    assert statuses[0] == 400

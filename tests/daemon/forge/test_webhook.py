@@ -11,6 +11,7 @@ import pytest
 import trio
 import trio.testing
 
+from coterie.forge.repositories.pushers import read_webhook_pushers
 from coterie.forge.sync.webhook import WebhookServer, is_signed
 from coterie.runner.service.http import (
     UNTRUSTED_CONNECTION_S_MAX,
@@ -99,6 +100,23 @@ async def test_each_push_is_handled_once_over_http() -> None:
         nursery.cancel_scope.cancel()
     assert pushed == [PUSH]
     assert (hook.accepted, hook.rejected, hook.last_ms) == (3, 1, 7)
+
+
+@pytest.mark.parametrize("is_handled_first", [False, True])
+async def test_a_replay_under_another_id_names_no_pusher(nursery: trio.Nursery, is_handled_first: bool) -> None:
+    pushers, push = list[object](), {**PUSH, "after": "b" * 40, "sender": {"login": "alice"}}
+
+    async def record(payload: Mapping[str, Any]) -> None:
+        assert payload["repository"] == PUSH["repository"]
+        pushers.append([reported.login for reported in read_webhook_pushers(payload).values()])
+
+    hook = WebhookServer(SECRET, record, lambda: 1)
+    await nursery.start(hook.run, "127.0.0.1", 0)
+    for number in (1, 2):
+        await hook.handle_request(make_request(*make_delivery(push, number)))
+        if is_handled_first or number == 2:
+            await trio.testing.wait_all_tasks_blocked()
+    assert pushers == ([["alice"], []] if is_handled_first else [["alice"]])
 
 
 async def is_closed(stream: trio.SocketStream) -> bool:

@@ -32,6 +32,11 @@ runs: {using: composite, steps: [{if: inputs.images == 'true', shell: bash, run:
 """,
     "web/Dockerfile": "FROM alpine\nRUN true",
     "web/new.Dockerfile": "FROM alpine\nRUN <<EOF\ntrue\nEOF",
+    "web/linked.Dockerfile": "FROM alpine\nCOPY --chown=1 --link . /",
+    "web/compose.yml": """
+x-app: &app {build: {dockerfile: linked.Dockerfile}}
+services: {app: {<<: *app}, db: {build: .}, tool: {profiles: [tools], build: {dockerfile: new.Dockerfile}}}
+""",
     "act/run": "#!/bin/sh\ndocker ps",
 }
 Predict = Callable[..., list[str]]
@@ -191,6 +196,13 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker run --pid host app"), "--pid host is not"),
         (run("docker run --link=db app"), "--link is not"),
         (run("docker build --check ."), "cannot check"),
+        (run("cd web && docker compose up --wait"), "Dockerfile with --link"),
+        (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile with --link"),
+        (run("docker compose --project-directory=web run tool"), "here-documents"),
+        (run("cd web; docker compose up db; docker compose down; docker build -f linked.Dockerfile ."), ""),
+        (run("docker compose -f Makefile up; docker compose -f web/package.json up; docker compose up"), ""),
+        (run('docker run -u "$(id -u):$(id -g)" -v "$PWD:/src" app'), "cannot write to the subdirectories"),
+        (run("docker run -u $UID -v $PWD:/src:ro -v data:/data app; docker run -u 70 -v $PWD:/src app"), ""),
         (run("cd web && docker build -f new.Dockerfile ."), "here-documents"),
         (run("docker buildx build --platform linux/amd64,linux/arm64 web"), "no emulator to build for arm64"),
         (BUILD + "{context: '{{defaultContext}}:web', file: new.Dockerfile}", "here-documents"),
@@ -204,7 +216,8 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
     ],
 )
 def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, problem: str) -> None:
-    problems = predict(steps, job_engine_remedy="", podman_version=(4, 3, 1), platforms=["linux/amd64"])
+    facts = {"podman_version": (4, 3, 1), "platforms": ["linux/amd64"], "runs_as_root": False}
+    problems = predict(steps, job_engine_remedy="", has_docker_plugin=lambda _: True, **facts)
     assert [problem in found for found in problems] == [True] * bool(problem), problems
 
 

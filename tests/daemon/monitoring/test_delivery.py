@@ -5,6 +5,7 @@ import logging  # noqa: TID251
 import socket
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
+from urllib.parse import unquote_plus
 
 import pytest
 import trio
@@ -107,11 +108,11 @@ def make_failure_notification(title: str):
 @pytest.mark.parametrize(
     ("scheme", "key", "title"),
     [
-        ("json", "title", "**@\u200beveryone** [x](http://b.example) failed on main"),
+        ("json", "title", "**@\u200beveryone** [x]\u200b(http://b.example) failed on main"),
         (
             "mmost",
             "text",
-            r"\*\*@\u200beveryone\*\* \[x\](http://b.example) failed on main".replace(r"\u200b", "\u200b"),
+            r"\*\*@\u200beveryone\*\* \[x\]\u200b(http://b.example) failed on main".replace(r"\u200b", "\u200b"),
         ),
     ],
 )
@@ -129,6 +130,10 @@ async def test_apprise_text_has_markup_and_mentions_escaped(scheme, key, title):
     ("address", "markup"),
     [
         ("workflows://teams.invalid/abcd/efgh", "[x](http://b.example)"),
+        ("zulip://bot@zulip/abcdefghijklmnopqrstuvwxyz012345/stream", "[x](http://b.example)"),
+        ("zulip://bot@zulip/abcdefghijklmnopqrstuvwxyz012345/stream", "[x]: http://b.example"),
+        ("synology://chat.invalid/abcd", "<http://b.example|click>"),
+        ("hassio://home.invalid/abcd", "<img src=x alt=hello>"),
         ("feishu://abc123", "<at user_id='all'>"),
         ("lark://abcd-1234", "<at user_id='all'>"),
     ],
@@ -140,7 +145,8 @@ def test_markup_that_apprise_passes_on_is_escaped(address, markup, monkeypatch):
     request = Mock(return_value=Mock(status_code=200, content=b"{}"))
     monkeypatch.setattr("requests.Session.request", request)
     assert send_message({"address": address, "title": markup, "message": markup, "is_bad_news": True}) == ""
-    payload = str(json.loads(request.call_args.kwargs["data"]))
+    data = request.call_args.kwargs["data"]
+    payload = str(json.loads(unquote_plus(data.removeprefix("payload="))) if isinstance(data, str) else data)
     assert markup[-5:-2] in payload
     assert markup not in payload.replace("\\'", "'")
 

@@ -14,6 +14,8 @@ from typing import Any, cast
 import pytest
 import trio
 
+from coterie.cluster.runs.logs import RunLogs
+from coterie.cluster.runs.steps import fetch_records
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.monitoring.notifications.summarizer import RunDetails
 from coterie.peer import blob_download
@@ -38,7 +40,8 @@ from coterie_protocols.sync.requests import (
     decode_request_untrusted,
     encode_request,
 )
-from protocols.builders import key
+from protocols.builders import EventBuilder, claim, done, key, run_of, submit
+from protocols.replica_harness import ReplicaHarness
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas
 from support.peer_harness import FakeNetwork
 
@@ -290,3 +293,29 @@ async def test_reading_a_plan_or_a_registration_does_not_bypass_the_quota(harnes
     with pytest.raises(TryLater, match="no room"):
         await WorkflowRegistry(unused, harness.blobs, harness.fetcher, unused, unused).fetch_workflow(record)
     assert not harness.blobs.has(cid)
+
+
+@pytest.mark.parametrize("fits", [True, False])
+async def test_step_records_count_toward_the_quota(harness: Harness, fits: bool) -> None:
+    quotas, cid = limit_quota(harness, 2000 if fits else 100), harness.publish(bytes(1000))
+    result: Any = SimpleNamespace(op=SimpleNamespace(steps=cid), header=SimpleNamespace(author=FIRST))
+    (records,) = await fetch_records([result], harness.blobs, harness.fetcher)
+    assert (harness.blobs.has(cid), quotas.get_usage(FIRST)) == (fits, 1000 * fits)
+    assert ("disk quota exceeded" in records) != fits
+
+
+@pytest.mark.parametrize("fits", [True, False])
+async def test_a_log_that_exceeds_the_quota_is_shown_but_not_stored(harness: Harness, fits: bool) -> None:
+    quotas, cid = limit_quota(harness, 2000 if fits else 100), harness.publish(b"line\n" * 200)
+    harness.first._serve = create_fetch_handler(harness.first.blobs, MemoryFiles(), lambda _: cid)
+    pen = EventBuilder(founder=2)
+    id = run_of(pen.write(2, submit()))
+    claimed = pen.write(2, claim(id, "t"))
+    pen.write(2, replace(done(id, claimed), log=cid))
+    pen.join(1, "observe", issuer=2)
+    replica = ReplicaHarness(pen, 1).replica
+    logs, run = RunLogs(replica, MemoryFiles(), harness.blobs, harness.fetcher, harness.network), replica.runs.get(id)
+    assert run is not None
+    async with logs.read(run, "t", None, 5, False) as chunks:
+        assert b"".join([chunk async for chunk in chunks]) == b"line\n" * 199
+    assert (harness.blobs.has(cid), quotas.get_usage(FIRST)) == (fits, 1000 * fits)

@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from contracts.event_factory import make_history, make_signing_key
 from coterie.peer.history import DAY_MS, MARKS_KEY, UNLIMITED_RETENTION_MARKS_MAX, HistoryRetention
 from coterie_protocols.identity import PeerId
@@ -101,3 +103,10 @@ async def test_unlimited_retention_records_checkpoints_but_deletes_nothing() -> 
     harness.replica.persistence.checkpoints = (EVENTS[70].cid,)
     await harness.history.prune()
     assert (harness.store.count(), harness.store.get_checkpoints()) == (100, (EVENTS[70],))
+
+
+@pytest.mark.parametrize(("days", "waited_days"), [(4, 4), (10, 7)])
+def test_a_checkpoint_waits_for_a_week_or_the_whole_retention_period(days: int, waited_days: int) -> None:
+    harness = RetentionHarness(days)
+    harness.advance_days(20)
+    assert harness.history.record_mark().safe_horizon == {ME: 20 - waited_days}

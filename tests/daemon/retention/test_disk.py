@@ -8,9 +8,10 @@ from trio.testing import MockClock
 
 from coterie.cluster.runs.missing_blobs import FileGone
 from coterie.retention.collector import BlobCollector
-from coterie.retention.disk import SPARE_COPIES, USER_BLOBS, DiskService
+from coterie.retention.disk import IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
 from coterie.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
 from coterie.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
+from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.spares import Recipe, SpareKey, Spares
 from coterie.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.system.wall_clock import unix_ms
@@ -18,6 +19,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder
+from support.image_stores import make_store
 from support.service_harness import OTHER, REQUEST, ServiceHarness
 
 
@@ -253,6 +255,25 @@ async def test_usage_is_broken_down_by_category_and_workflow(
     assert parts["logs"].files == 3
     assert parts["logs"].bound == "30 days"
     assert [entry.workflow for entry in usage.workflows] == ["ci"]
+
+
+async def test_images_and_blobs_share_the_size_limit(harness: RetentionHarness, tmp_path: Path) -> None:
+    harness.inventory.images, size = ImageSpace(tmp_path / "images"), 100_000
+    await harness.collect(days=0)
+    stores = [make_store(tmp_path / "images" / str(used_s), {"app": (used_s, size)}) for used_s in range(1, 7)]
+    harness.limits = RetentionLimits(30.0, 5 * size + size // 2)
+    await harness.collect(days=1)
+    assert [store.directory.exists() for store in stores] == [False, *[True] * 5]
+
+    blobs = {harness.node.blobs.put(os.urandom(size)) for _ in range(5)}
+    await harness.collect(days=1)
+    assert [store.directory.exists() for store in stores] == [*[False] * 4, True, True]
+    assert len(blobs & harness.list_blobs()) == 3
+
+    planned = await harness.disk.free(size, dry_run=True)
+    assert [(gone.files, gone.bytes, gone.why) for gone in planned.gone] == [(1, size, f"kept as {IMAGES}")]
+    assert await harness.disk.free(size, dry_run=False) == planned
+    assert [store.directory.exists() for store in stores[-2:]] == [False, True]
 
 
 async def test_spare_copies_are_shown_and_evicted_first(harness: RetentionHarness, tmp_path: Path) -> None:

@@ -104,3 +104,78 @@ def test_dots_in_a_name_do_not_lead_through_a_link(workspace: Path, link: str, n
         cache.unpack("../archive", "gzip", ".")
     assert (os.listdir(target.parent), target.stat().st_mode & 0o777) == (["target"], 0o700)
     assert not os.listdir(workspace)
+
+
+def restore(patterns: str, *members: str) -> None:
+    """Restore members that are written as `FILE`, `DIRECTORY/`, `SYMLINK -> TARGET` or `HARD_LINK = TARGET`."""
+    with tarfile.open("../archive", "w:gz") as tar:
+        for member in members:
+            name, _, arrow_and_target = member.partition(" ")
+            arrow, _, target = arrow_and_target.partition(" ")
+            info = tarfile.TarInfo(name)
+            kinds = {"->": tarfile.SYMTYPE, "=": tarfile.LNKTYPE}
+            info.type = kinds.get(arrow, tarfile.DIRTYPE if name.endswith("/") else tarfile.REGTYPE)
+            info.linkname, info.mode = target, 0o755
+            tar.addfile(info)
+    cache.unpack("../archive", "gzip", patterns)
+
+
+@pytest.fixture
+def outside(workspace: Path) -> Path:
+    """A directory outside the workspace, which has links of all kinds."""
+    (outside := workspace.parent / "outside").mkdir(0o700)
+    (outside / "kept").write_text("mine")
+    (workspace / "store/real").mkdir(parents=True)
+    links = {"store/out": "../../outside", "store/in": "real", "store/chain": "in/../out", "store/loop": "loop"}
+    for name, target in {**links, "alias": "store", "mounted": outside}.items():
+        (workspace / name).symlink_to(target)
+    return outside
+
+
+@pytest.mark.parametrize(
+    ("patterns", "members"),
+    [
+        ("store", ["store/out/x"]),
+        ("store", ["store/out/new/x"]),
+        ("store", ["store/out/./"]),
+        ("store", ["store/chain/kept"]),
+        ("store", ["store/loop/x"]),
+        ("store", ["store/x = store/out/kept"]),
+        ("store/*", ["store/out/x"]),
+        ("store", ["store/real/new -> ../../../outside", "store/in/new/x"]),
+        ("store", ["store/in/x", "store/real -> ../../outside", "store/in/y"]),
+        ("store", ["store/in/x", "store/in/", "store/in/y"]),
+        ("store\nalias", ["store/new -> ../../outside", "alias/new/x"]),
+    ],
+)
+def test_existing_links_do_not_lead_out_of_the_cached_paths(outside: Path, patterns: str, members: list[str]) -> None:
+    with pytest.raises(UserError, match="cache member"):
+        restore(patterns, *members)
+    assert [(file.name, file.read_text(), file.stat().st_nlink) for file in outside.iterdir()] == [("kept", "mine", 1)]
+    assert outside.stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize(
+    ("patterns", "members", "created"),
+    [
+        ("mounted/deps", ["mounted/deps/", "mounted/deps/a/", "mounted/deps/a/x"], "../outside/deps/a/x"),
+        ("*/deps", ["mounted/deps/", "mounted/deps/x"], "../outside/deps/x"),
+        ("mounted", ["mounted/x"], "../outside/x"),
+        ("store", ["store/in/x"], "store/real/x"),
+        ("store", ["store/", "store/out/", "store/out/kept/", "store/out/kept/x"], "store/out/kept/x"),
+        ("store", ["store/", "store/out -> real", "store/real/", "store/real/x"], "store/out/x"),
+        ("store\nalias", ["store/out/", "store/out/x", "alias/out/y"], "store/out/y"),
+        (".", ["./", "./store/", "./store/x"], "store/x"),
+    ],
+)
+def test_ordinary_caches_are_restored_among_links(
+    outside: Path, patterns: str, members: list[str], created: str
+) -> None:
+    restore(patterns, *members)
+    assert (os.path.isfile(created), (outside / "kept").read_text()) == (True, "mine")
+
+
+def test_the_members_of_a_spare_are_located_by_their_real_paths(workspace: Path, outside: Path) -> None:
+    """Paths that overlap only through a link must not look disjoint."""
+    paths = cache.locate_members(["store/", "alias/new/x"], "store\nalias/new/x")
+    assert paths == [str(workspace / "store"), str(workspace / "store/new/x")]

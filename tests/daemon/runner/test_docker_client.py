@@ -101,9 +101,17 @@ async def test_commands_that_podman_lacks_work_as_with_docker(tmp_path: Path, do
     for network in bridge host; do
       docker run --rm --network $network --add-host job:host-gateway app wget -qO- http://job:8123/page
     done
+    busybox httpd -p 8124
+    docker run --detach --name web --publish 8125:80 --publish 127.0.0.1:8126:81 app sleep 60
+    docker exec web timeout 20 wget -qO- http://172.17.0.1:8124/page
+    docker port web && docker container port web 80
+    docker port web 82 || echo "not published: $?"
+    getent group docker
 """
     files = {"Dockerfile": "FROM scratch\nCOPY --link root /\nRUN --mount=type=secret,id=key test -s /run/secrets/key"}
     harness = make_harness(tmp_path / "runner")
     assert (await run(harness, steps, files=files)).status == "success", harness.log.text
-    assert harness.log.text.count("served-42") == 2
+    assert harness.log.text.count("served-42") == 3
+    ports = {"80/tcp -> 0.0.0.0:8125", "81/tcp -> 127.0.0.1:8126", "0.0.0.0:8125", "not published: 1"}
+    assert ports <= set(harness.log.lines), harness.log.text
     assert "another daemon: 1" in harness.log.lines

@@ -11,14 +11,15 @@ import pytest
 import trio
 
 from coterie.runner.containers.engine import NoEngine
-from coterie.runner.containers.image_names import is_official_image, list_exact_names
+from coterie.runner.containers.image_names import has_loopback_registry, is_official_image, list_exact_names
+from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
 from coterie.runner.containers.images import TAG_AGE_MS_MAX, list_base_images
 from coterie.runner.containers.job_engine import find_job_engine
 from coterie.runner.jobs.job_runner import filter_environment
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.system.wall_clock import unix_ms
-from support.container_engine import IMAGE, require_container_engine
+from support.container_engine import IMAGE, build_image_archive, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, TIMEOUT_S, make_harness, run, set_git_metadata
 from support.ordinary_user import NOBODY, run_as_ordinary_user
@@ -55,6 +56,7 @@ jobs:
           test "$(podman run --rm app stat -c %u /owned)" = 70
           docker compose run --rm -T client
           curl --fail --silent --output /dev/null localhost:5432/true
+          test $(docker compose -f compose.yml port db 80),$(docker-compose port db 80) = 0.0.0.0:5432,0.0.0.0:5432
           docker run --rm --volume "$PWD:/out" --user 65534:65534 app cp /out/ci.yml /out/copy
           docker run --rm --name again app sh -c 'exit 7' || echo "docker exited with $?."
           docker run --rm --name again app true
@@ -114,6 +116,7 @@ async def test_steps_share_the_engine_with_services_and_actions(tmp_path: Path) 
 - run: |
     docker exec ${{ job.services.web.id }} touch /data/file && docker exec web ls /data/file
     curl --fail --silent --output /dev/null localhost:8080/true
+    docker run --rm IMAGE wget -qO/dev/null http://172.17.0.1:8080/true
     printf 'FROM %s\\nCMD ["echo", "built by a step"]' IMAGE | docker build --quiet --tag mine -
 - uses: docker://mine
 """.replace("IMAGE", IMAGE)
@@ -188,27 +191,44 @@ async def test_an_image_is_pulled_once_and_no_job_can_change_it(
     assert (await run(harness, change)).status == "success", harness.log.text
     assert registry.count_downloads() == downloads > 0
 
-    store, podman = ImageStore(tmp_path / "images/official"), require_container_engine().program
+    store = ImageStore(tmp_path / "images/official")
     later_s = unix_ms() / 1000 + UNUSED_S_MAX + 1
-    async with open_job_stores(tmp_path / "images", ["scope"], None):
-        await store.remove_unused(podman, later_s)
+    async with open_job_stores(tmp_path / "images", ["scope"], tmp_path / "job", saves=True):
+        await store.remove_unused(later_s)
     assert store.find(image)
     store.record(image, StoredImage("0" * 64, 0))
-    await store.remove_unused(podman, unix_ms() / 1000)
+    await store.remove_unused(unix_ms() / 1000)
     assert not list(store.storage.glob("overlay/*/diff")), "a newer version of the tag has replaced the image"
     store.record("other", StoredImage("0" * 64, 0))
     os.utime(max((store.directory / "index").iterdir(), key=os.path.getmtime), (later_s, later_s))
-    await store.remove_unused(podman, later_s + 60)
+    await store.remove_unused(later_s + 60)
     assert not store.find(image)
-    await store.remove_unused(podman, later_s + 2 * UNUSED_S_MAX)
+    await store.remove_unused(later_s + 2 * UNUSED_S_MAX)
     assert not store.directory.exists()
+
+
+async def test_a_public_image_on_a_loopback_registry_is_pulled_once_for_all_repositories(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness, downloads = make_harness(tmp_path / "runner"), []
+    with serve_registry(tmp_path / "registry") as registry:
+        job = f"container: {registry.push('team/app')}"
+        for repository in ("me/first", "me/second"):
+            set_git_metadata(monkeypatch, repository=repository)
+            result = await harness.run(harness.make_task(make_single_job_workflow("- run: env", job=job)), TIMEOUT_S)
+            assert result.status == "success", harness.log.text
+            downloads.append(registry.count_downloads())
+    assert harness.log.lines.count("ORIGIN=team/app") == 2
+    assert downloads[0] == downloads[1] > 0
+    await (space := ImageSpace(tmp_path / "images")).scan()
+    assert space.size_bytes == 3 * len(build_image_archive()), "the download, and a copy for each repository"
 
 
 async def test_a_job_does_not_inherit_the_temporary_store_of_an_earlier_one(tmp_path: Path) -> None:
     leftover = ImageStore(tmp_path / "1.images")
     (leftover.directory / "index").mkdir(parents=True)
     leftover.record("private", StoredImage("0" * 64, 0))
-    async with open_job_stores(tmp_path / "images", [], leftover.directory) as stores:
+    async with open_job_stores(tmp_path / "images", [], leftover.directory, saves=False) as stores:
         assert stores.private.find("private") is None
     assert not leftover.directory.exists()
 
@@ -256,6 +276,12 @@ def test_a_name_matches_only_its_own_registry(image: str, names: list[str], is_o
     assert is_official_image(image) == is_official
 
 
+def test_only_a_loopback_registry_may_use_plain_http() -> None:
+    assert all(map(has_loopback_registry, ("localhost:5000/a", "localhost/a", "127.0.0.1:5000/a", "127.1.2.3/a/b")))
+    others = ("localhost.example.org/a", "127.0.0.1.example.org/a", "127.0.0.999/a", "a.org/localhost/a", "localhost:1")
+    assert not any(map(has_loopback_registry, others))
+
+
 async def test_an_image_with_credentials_stays_in_its_cache_scope(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -269,6 +295,7 @@ async def test_an_image_with_credentials_stays_in_its_cache_scope(
         assert (await run(harness, inspect)).status == "success", harness.log.text
         set_git_metadata(monkeypatch, repository="me/other")
         assert (await run(harness, inspect)).status == "failure"
+        assert "cannot be pulled" in (await run(harness, "- run: 'true'", f"container: {image}")).reason
         push = f"""
 - run: |
     echo {PASSWORD} | docker login --username {USER} --password-stdin {registry.address}

@@ -412,7 +412,7 @@ async def test_a_tag_matches_only_an_image_that_the_job_would_not_pull(tmp_path:
         raise EngineFailed("no such image")
 
     engine: Any = SimpleNamespace(is_podman=True, query=find_nothing)
-    async with open_job_stores(tmp_path, ["branch"], None) as stores:
+    async with open_job_stores(tmp_path, ["branch"], tmp_path / "job", saves=True) as stores:
         stores.shared.record("redis:7", StoredImage("fresh", get_wall_ms()))
         stores.shared.record("redis:6", StoredImage("stale", 0))
         stores.private.record("acme/db:1", StoredImage("of-the-branch", get_wall_ms()))

@@ -348,3 +348,16 @@ async def test_walled_declines_jobs_without_the_network_helper(tmp_path: Path, m
 def test_loopback_name_servers_are_replaced_by_the_gateway() -> None:
     text = "search example.org\nnameserver 127.0.0.53\nnameserver 192.0.2.53\n"
     assert build_resolv_conf(text) == "nameserver 10.0.2.3\nsearch example.org\nnameserver 192.0.2.53\n"
+
+
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
+async def test_the_address_of_dockers_bridge_is_the_jobs_unless_it_is_the_machines_gateway(tmp_path: Path) -> None:
+    require_lab()
+    bind = f"- run: {PYTHON} -c 'import socket; socket.socket().bind((\"172.17.0.1\", 0))'"
+    with Lab() as lab, enter_network(lab.machine("here", lab.switch("docker", "172.17.0.0/24"))):
+        assert (await make_harness(tmp_path / "first").run_steps(bind)).status == "success"
+        subprocess.run(["ip", "route", "add", "198.51.100.0/24", "via", "172.17.0.1"], check=True)  # noqa: ASYNC221
+        harness = make_harness(tmp_path / "second")
+        await harness.run_steps(bind)
+    assert "Cannot assign requested address" in harness.log.text

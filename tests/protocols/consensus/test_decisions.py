@@ -55,7 +55,7 @@ def test_a_seal_needs_a_quorum_of_the_runs_voters(
     if not voters_arrive_last:
         pen.write(1, change)
     id = run_of(pen.write(3, replace(submit(), rules=RULES_V3, epoch=1)))
-    pen.write(OBSERVER, sign(pen, Decision(Slot(id, 1), epoch, BALLOT, Seal(id, "cancelled", 5, {}), ()), *signers))
+    pen.write(1, sign(pen, Decision(Slot(id, 1), epoch, BALLOT, Seal(id, "cancelled", 5, {}), ()), *signers))
     if voters_arrive_last:
         pen.write(1, change)
     replica = ReplicaHarness(pen, OBSERVER).replica

@@ -1,9 +1,12 @@
 """Tests that a replica removes members, sends removal notices, and handles its own removal."""
 
+from collections.abc import Sequence
 from dataclasses import replace
+from random import Random
 
 import pytest
 
+from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.genesis_and_join import issue_certificate
 from coterie_protocols.clock.ops import Claim, Genesis, Join, RecoveryKey, Remove, SetRoles, SetSuccessor
 from coterie_protocols.effects import Effect, LocalPeerRemoved, MembershipRejected, Reply, SendRemovalNotice, StartTask
@@ -366,3 +369,38 @@ def test_removal_by_an_admin_that_the_member_has_never_seen(is_promoted: bool) -
     effects = [effect for frame in notice.frames for effect in absent.frame(ANNA, frame)]
     assert bool(of(effects, LocalPeerRemoved)) != is_promoted
     assert [effect.is_removal for effect in of(effects, MembershipRejected)] == [True] * is_promoted
+
+
+def write_departure(pen: EventBuilder, member: int, keep: Sequence[int] = (), prev: Event | None = None) -> Event:
+    return pen.write(member, Remove(key(member).peer_id, 0, None, "", pen.get_entry_prefixes(keep)), prev=prev)
+
+
+@pytest.mark.parametrize("forks", [False, True])
+def test_the_key_of_an_admin_whose_departure_is_confirmed_excludes_nobody(forks: bool) -> None:
+    pen = build_coterie()
+    pen.join(DORA, issuer=BEN)
+    run = run_of(pen.write(BEN, submit()))
+    departure = write_departure(pen, BEN, [DORA])
+    ReplicaHarness(pen, FOUNDER)
+    count = len(pen.events)
+    ReplicaHarness(pen, ANNA)
+    assert not [op for event in pen.events[count:] for op in event.ops if isinstance(op, Remove)], "once"
+    write_departure(pen, BEN, prev=pen.entries[BEN] if forks else departure)
+    for seed in range(3):
+        observer = Observer(pen.coterie)
+        observer.receive_all(pen.events, Random(seed))
+        assert key(DORA).peer_id in observer.state.members
+        assert observer.state.run(run) is not None
+        assert observer.state.authority.former[key(BEN).peer_id].event == departure.cid
+
+
+@pytest.mark.parametrize("obstacle", ["rank", "no admin", "recovery key", "fork"])
+def test_a_departure_is_not_confirmed_if_that_is_useless_or_harmful(obstacle: str) -> None:
+    pen = build_coterie()
+    member, me = {"rank": (FOUNDER, ANNA), "no admin": (CARL, FOUNDER)}.get(obstacle, (BEN, FOUNDER))
+    pen.write(member, *([RecoveryKey(key(900).peer_id)] if obstacle == "recovery key" else []))
+    keep = [ANNA, BEN, CARL] if member == FOUNDER else []
+    write_departure(pen, member, keep, pen.entries[member] if obstacle == "fork" else None)
+    count = len(pen.events)
+    assert ReplicaHarness(pen, me).replica.state.authority.has_role(key(me).peer_id, "admin")
+    assert not [op for event in pen.events[count:] for op in event.ops if isinstance(op, Remove)]

@@ -1,14 +1,25 @@
 """Tests that members cannot change others' runs and workflows. `vectors/rights.json` covers ops written regardless."""
 
+from dataclasses import replace
+
 import pytest
 
-from coterie_protocols.clock.ops import Cancel, Register, TriggerKey, Unregister
+from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.ops import Cancel, Checkpoint, Note, Register, RunId, Submit, TriggerKey, Unregister
+from coterie_protocols.clock.submission import RULES_V3, RULES_V4, ForgeOrder
+from coterie_protocols.clock.transitions import HASH_CHARS
 from coterie_protocols.effects import Effect, Reply
 from coterie_protocols.errors import NotAllowed
-from coterie_protocols.stimuli import RegistrationChanged, RunCancelled
-from protocols.builders import cancel, expand, key, register, run_of, spec, submit
+from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
+from coterie_protocols.stimuli import RegistrationChanged, RunCancelled, RunSubmitted
+from coterie_protocols.sync.messages import FINALITY_VERSION, STRICT_CANCELS_VERSION, VERSION
+from protocols.builders import EventBuilder, cancel, expand, key, register, run_of, spec, submit
+from protocols.histories import Observer
 from protocols.replica_harness import ReplicaHarness, of, untimed
 from protocols.right_vectors import ANNA, BEN, BREAKING, FOUNDER, build_coterie
+
+WORKER = 4
+SCHEDULED = replace(submit(occasion=TriggerKey("nightly", "schedule/1")), event="schedule")
 
 
 def get_reply(effects: list[Effect]) -> Reply:
@@ -89,3 +100,64 @@ def test_concurrency_group_is_enforced_while_the_submitters_are_offline() -> Non
     assert [op.run for _, op in stage.written(happened, Cancel)] == [run_of(old)], "once"
     state = stage.replica.state
     assert [run.get_status(state.authority) for run in state.runs] == ["cancelled", "queued"]
+
+
+def is_cancelled(pen: EventBuilder, run: RunId, task: str = "", *, pruned_to: Event | None = None) -> bool:
+    observer = Observer(pen.coterie)
+    observer.receive_all(pen.events)
+    if pruned_to is not None:
+        header = pruned_to.header
+        observer.state.prune(
+            Checkpoint({header.author: header.seq}, header.lamport, 0, bytes(32), (), frozenset([run]))
+        )
+    found = observer.state.run(run)
+    assert found is not None
+    return found.get_cancel_op(observer.state.authority, task) is not None
+
+
+@pytest.mark.parametrize("rules", [RULES_V3, RULES_V4])
+def test_a_worker_cannot_cancel_a_scheduled_job_with_a_void_submission(rules: int) -> None:
+    pen = build_coterie()
+    pen.join(WORKER, "work")
+    run = run_of(pen.write(ANNA, replace(SCHEDULED, rules=rules)))
+    pen.write(WORKER, SCHEDULED, cancel(run, "t"))
+    assert is_cancelled(pen, run, "t") == (rules == RULES_V3)
+
+
+@pytest.mark.parametrize("rules", [RULES_V3, RULES_V4])
+@pytest.mark.parametrize(
+    ("op", "task", "may_have_lost_its_cause"),
+    [
+        (submit(), "", False),
+        (submit(), "t", False),
+        (submit(group=BREAKING), "", True),
+        (submit(group=BREAKING), "t", False),
+        (submit(spec("t", group=BREAKING)), "t", True),
+        (SCHEDULED, "", True),
+        (SCHEDULED, "t", False),
+        (submit(occasion=TriggerKey("ci", "push/1")), "", True),
+        (
+            replace(submit(occasion=TriggerKey("ci", "push/1")), forge_order=ForgeOrder("0" * HASH_CHARS, 1, ())),
+            "",
+            False,
+        ),
+    ],
+)
+def test_pruning_gives_no_right_to_cancel_a_retained_run(
+    rules: int, op: Submit, task: str, may_have_lost_its_cause: bool
+) -> None:
+    pen = build_coterie()
+    submission = pen.write(ANNA, replace(op, rules=rules))
+    run = run_of(submission)
+    pen.write(BEN, cancel(run, task))
+    assert not is_cancelled(pen, run, task)
+    assert is_cancelled(pen, run, task, pruned_to=submission) == (may_have_lost_its_cause or rules == RULES_V3)
+
+
+@pytest.mark.parametrize(("version", "rules"), [(FINALITY_VERSION, RULES_V3), (STRICT_CANCELS_VERSION, RULES_V4)])
+def test_a_run_follows_version_4_of_the_rules_only_if_every_member_knows_it(version: int, rules: int) -> None:
+    pen = build_coterie()
+    for member, known in ((ANNA, version), (BEN, VERSION)):
+        pen.write(member, Note(VERSIONS_TOPIC, {key(member).peer_id: str(known)}))
+    stage = ReplicaHarness(pen, FOUNDER, version=VERSION)
+    assert [op.rules for _, op in stage.written(stage.handle(RunSubmitted(1, submit())), Submit)] == [rules]

@@ -9,6 +9,7 @@ import trio
 from coterie.cluster.runs.missing_blobs import MissingBlobErrors
 from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.disk_quotas import QuotaExceeded
 from coterie.peer.fetch_server import closing, read_blob
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Network, Unreachable
@@ -26,7 +27,7 @@ from coterie_protocols.sync.requests import LogRequest, encode_request
 
 @dataclass(frozen=True, slots=True)
 class RunLogs:
-    """Reads the log of an attempt from a local log file, from a blob, or from the peer that is running it."""
+    """Reads the log of an attempt from a local log file, from a blob, or from the peer that runs or ran it."""
 
     replica: Replica
     local_logs: Logs
@@ -53,8 +54,7 @@ class RunLogs:
         if self._is_in_file(run, claim, log) and await self._is_file_intact(run, claim, log):
             async with closing(self.local_logs.read(run.id, task, number, offset, follow)) as chunks:
                 yield chunks
-        elif log is not None:
-            await self._fetch_log(log, task, claim.author, run)
+        elif log is not None and await self._fetch_log(log, task, claim.author, run):
             async with aclosing(read_blob(self.blobs, log, offset)) as chunks:
                 yield chunks
         else:
@@ -87,13 +87,17 @@ class RunLogs:
         path = self.local_logs.find_finished(run.id, claim.op.task, claim.op.attempt)
         return log is None or path is None or await trio.to_thread.run_sync(matches_cid, log, lambda: path.open("rb"))
 
-    async def _fetch_log(self, log: Cid, task: str, worker: PeerId, run: Run) -> None:
+    async def _fetch_log(self, log: Cid, task: str, worker: PeerId, run: Run) -> bool:
+        """Store a log locally. Return False if it does not fit into the worker's quota."""
         submitter = () if run.submission is None else (run.submission.header.author,)
         try:
-            await self.blob_fetcher.require((log,), (worker, *submitter))
+            await self.blob_fetcher.require((log,), (worker, *submitter), member=worker)
+        except QuotaExceeded:
+            return False
         except TryLater:
             missing_blobs = MissingBlobErrors(self.replica, self.blobs, self.network)
             raise missing_blobs.build_error(run, f"the log of {task}", log, (worker, *submitter)) from None
+        return True
 
     def _ran_locally(self, run: Run, claim: ClaimRecord) -> bool:
         return claim.author == self.replica.me and self.replica.runs.find_result_source(run, claim.op.task) is None

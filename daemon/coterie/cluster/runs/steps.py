@@ -52,7 +52,7 @@ async def fetch_records(
         try:
             with trio.move_on_at(deadline):
                 async with limiter:
-                    await blob_fetcher.require((done.op.steps,), (done.header.author,))
+                    await blob_fetcher.require((done.op.steps,), (done.header.author,), member=done.header.author)
             if blobs.has(done.op.steps):
                 stored.append((blobs.get_size(done.op.steps), index, done.op.steps))
         except UserError as error:

@@ -28,6 +28,8 @@ UNSENT_BYTES_MAX: Final = 16 * 1024 * 1024
 """The memory for large responses that clients have not read yet."""
 LARGE_BYTES: Final = 256 * 1024
 """A response above this size needs part of UNSENT_BYTES_MAX. Each multiple of it counts as one request."""
+COUNTED_BYTES_MAX: Final = 16 * 1024 * 1024
+"""How much of one response counts, so that a person can still make requests after a large download."""
 _TOTAL: Final = ""
 
 
@@ -47,9 +49,14 @@ class Budget:
         if not self._client_rate.allow(client, now) or not self._total_rate.allow(_TOTAL, now):
             raise _build_busy_error(HTTPStatus.TOO_MANY_REQUESTS)
 
+    def _charge(self, client: str, requests: float) -> None:
+        """A client repays its own debt. Only what it could afford counts in total, so it cannot starve the others."""
+        now = trio.current_time()
+        self._total_rate.borrow(_TOTAL, self._client_rate.borrow(client, requests, now), now)
+
     async def respond(self, client: str, respond: Callable[[Send], Awaitable[None]], send: Send) -> None:
         """Run `respond`, which must be safe to cancel. Raise RequestRejected if it needs too much time or memory."""
-        slot, reserved_bytes = object(), 0
+        slot, reserved_bytes, counted_bytes = object(), 0, 0
         limiters = (self._client_builds.setdefault(client, trio.CapacityLimiter(CLIENT_BUILDS_MAX)), self._builds)
 
         def release_slot() -> None:
@@ -58,7 +65,7 @@ class Budget:
                     limiter.release_on_behalf_of(slot)
 
         async def send_counted(message: Message) -> None:
-            nonlocal reserved_bytes
+            nonlocal reserved_bytes, counted_bytes
             if message["type"] == "http.response.start":
                 release_slot()
                 if (size := int(Headers(raw=message["headers"]).get("content-length", 0))) > LARGE_BYTES:
@@ -68,9 +75,9 @@ class Budget:
                     self._unsent_bytes += size
                 await trio.lowlevel.checkpoint_if_cancelled()
                 scope.deadline = math.inf
-            cost, now = len(message.get("body", b"")) / LARGE_BYTES, trio.current_time()
-            self._client_rate.deduct(client, cost, now)
-            self._total_rate.deduct(_TOTAL, cost, now)
+            size = min(len(message.get("body", b"")), COUNTED_BYTES_MAX - counted_bytes)
+            counted_bytes += size
+            self._charge(client, size / LARGE_BYTES)
             await send(message)
 
         with trio.move_on_after(BUILD_S_MAX) as scope:

@@ -12,7 +12,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from coterie.api.guard import WARNING_HEADER, Application, Message, Receive, RequestGuard, Scope, Send, send_problem
+from coterie.api.guard import WARNING_HEADER, Application, Message, Receive, RequestGuard, Scope, Send
 from coterie.api.problems import MEDIA_TYPE, RequestRejected, build_problem, encode_problem
 from coterie.cluster.overview.run_index import restrict_runs
 from coterie.cluster.runs.links import name_badge
@@ -85,13 +85,7 @@ class WebServer:
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
             send = partial(_send_with_defaults, send)
-            if (
-                scope.get("http_version") == "2"
-            ):  # its streams would multiply the limits that follow from CONNECTIONS_MAX
-                rejection = RequestRejected(HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, "use HTTP/1.1")
-                await send_problem(receive, send, build_problem(rejection))
-            else:
-                await guard(scope, receive, send if scope.get("method") == "POST" else _hide_outages(send))
+            await guard(scope, receive, send if scope.get("method") == "POST" else _hide_outages(send))
 
         return app
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError
+from coterie.forge.responses import ApiError, is_denied
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +31,6 @@ async def fetch_login(api: GitHubApi) -> str:
         with (await api.get("/user")).read() as user:
             return str(user["login"])
     except ApiError as error:
-        if error.status not in (403, 404):
+        if not is_denied(error):
             raise
         return ""

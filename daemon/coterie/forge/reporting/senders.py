@@ -25,7 +25,7 @@ from coterie.forge.reporting.reports import (
     strip_cause,
 )
 from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annotations, format_summary, truncate_to_bytes
-from coterie.forge.responses import ApiError
+from coterie.forge.responses import ApiError, is_denied
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.scheduling.step_records import Annotation
 from coterie_protocols.workflow.trigger_filters import get_string_at
@@ -153,7 +153,7 @@ class CommitStatusSender:
             with response.read() as saved_comment:
                 return str(saved_comment["html_url"])
         except ApiError as error:
-            if error.status not in (403, 404):
+            if not is_denied(error):
                 raise
             log.info(
                 "cannot write the summary comment for commit statuses",

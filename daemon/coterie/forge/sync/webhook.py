@@ -48,7 +48,9 @@ class WebhookServer:
     accepted: int = 0
     rejected: int = 0
     last_ms: int = 0
-    _seen_deliveries: BoundedCache[str, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
+    _seen_ids: BoundedCache[bytes, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
+    _seen_bodies: BoundedCache[bytes, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
+    """The signature covers only the body, so whoever has seen a delivery can repeat it with other headers."""
     _pending: dict[str, Mapping[str, Any]] = field(default_factory=dict[str, Mapping[str, Any]])
     """The latest unprocessed delivery of each repository."""
     _wakeup: trio.Event = field(default_factory=trio.Event)
@@ -82,9 +84,8 @@ class WebhookServer:
             )
         delivery = request.headers.get("x-github-delivery") or request.headers.get("x-gitea-delivery", "")
         self.accepted, self.last_ms = self.accepted + 1, self.wall_ms()
-        if delivery in self._seen_deliveries:
+        if not _remember(self._seen_ids, delivery.encode()):
             return _ACCEPTED
-        self._seen_deliveries.put(delivery, None)
         if (request.headers.get("x-github-event") or request.headers.get("x-gitea-event")) in EVENTS:
             self._enqueue(bytes(body))
         return _ACCEPTED
@@ -102,6 +103,16 @@ class WebhookServer:
                 "malformed",
                 "the body is not a repository event in JSON: set the webhook's content type to application/json",
             )
+        name, is_new = str(cast("dict[str, Any]", repository).get("full_name")), _remember(self._seen_bodies, body)
         if len(self._pending) < WAITING_MAX:  # the next poll picks up any dropped pushes
-            self._pending[str(cast("dict[str, Any]", repository).get("full_name"))] = event
+            # A replay must not attribute a later push of the same commit to the original pusher.
+            self._pending[name] = event if is_new else self._pending.get(name, {"repository": repository})
             self._wakeup.set()
+
+
+def _remember(seen: BoundedCache[bytes, None], value: bytes) -> bool:
+    """Return whether a value is new. Only its digest is kept, because the sender chooses its size."""
+    digest = hashlib.sha256(value).digest()
+    is_new = digest not in seen
+    seen.put(digest, None)
+    return is_new

@@ -3,12 +3,15 @@
 import os
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
+from coterie.local.prediction.compose_builds import list_compose_builds
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
+from coterie.runner.job_helpers.buildx.dockerfile import LINK_FLAG
 from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie_protocols.errors import UserError
 
@@ -20,6 +23,10 @@ _COMMANDS: Final = (("pause",), ("top",), ("compose", "pause"), ("compose", "top
 _HEREDOC: Final = re.compile(r"^[ \t]*(?:RUN|COPY|ADD)[ \t]+(?:--\S+[ \t]+)*<<-?[\"']?\w", re.I | re.M)
 _RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
 _HEREDOC_PODMAN: Final = (4, 8)
+_LINK_PODMAN: Final = (5, 6)
+_OWN_USER: Final = re.compile(r"(?:^| )(?:-u ?|--user[ =])\$(?:\(\)|\{?UID\b)")
+"""The words of a command have `$()` in place of `$(id -u)`."""
+_BIND_MOUNT: Final = re.compile(r"(?:^| )(?:(?:-v ?|--volume[ =])[$./~]\S*+(?<!:ro)|--mount[ =]\S*type=bind)")
 
 
 def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFiles) -> Iterator[Obstacle]:
@@ -32,7 +39,16 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
     yield from (_report_missing(command) for command in _COMMANDS if words[: len(command)] == command)
     if words[:1] == ("build",):
         yield from _inspect_build(words[1:], call.directory, machine, files)
+    elif words[:1] == ("compose",):
+        for dockerfile, may_skip in list_compose_builds(words[1:], call.directory, files):
+            for obstacle in _inspect_syntax(dockerfile, machine, keeps_link=True):
+                yield replace(obstacle, is_conditional=may_skip)
     elif words[:1] in (("run",), ("create",)):
+        text = " ".join(words)[:BUILD_CHARS_MAX]
+        if not machine.runs_as_root and _OWN_USER.search(text) and _BIND_MOUNT.search(text):
+            problem = "a container with --user $(id -u) cannot write to the subdirectories of a bind mount"
+            fix = "remove --user on this machine, where a container's root is the user of the steps"
+            yield Obstacle("sandbox", problem, fix, is_conditional=True)
         if "--pid=host" in words or ("--pid", "host") in pairwise(words):
             yield _report_missing((words[0], "--pid host"))
         if any(word.partition("=")[0] == "--link" for word in words):
@@ -41,6 +57,20 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
 
 def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
     return Obstacle("tool", f"docker {' '.join(command)} is not available in the job's own engine", fix)
+
+
+def _inspect_syntax(dockerfile: str, machine: Machine, *, keeps_link: bool) -> Iterator[Obstacle]:
+    if _HEREDOC.search(dockerfile) and () < machine.podman_version < _HEREDOC_PODMAN:
+        yield Obstacle(
+            "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
+        )
+    if (
+        keeps_link
+        and LINK_FLAG.search(dockerfile.encode(errors="replace"))
+        and () < machine.podman_version < _LINK_PODMAN
+    ):
+        fix = "remove --link, build the image with `docker build`, or install Podman 5.6 or later"
+        yield Obstacle("tool", "Compose builds a Dockerfile with --link, which this Podman lacks", fix)
 
 
 def _inspect_build(
@@ -55,10 +85,7 @@ def _inspect_build(
             yield Obstacle("tool", f"the job's own engine refuses a build ({error.message})", _USE_DOCKER)
         return
     dockerfile = files.read(directory, options.file or os.path.join(options.context, "Dockerfile"))
-    if _HEREDOC.search(dockerfile) and () < machine.podman_version < _HEREDOC_PODMAN:
-        yield Obstacle(
-            "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
-        )
+    yield from _inspect_syntax(dockerfile, machine, keeps_link=False)
     architectures = {platform.split("/")[1] for platform in machine.platforms}
     wanted = (match[1] for platform in options.platforms if (match := re.fullmatch(r"linux/(\w+)(?:/\w+)?", platform)))
     if _RUN.search(dockerfile) and (missing := sorted(set(wanted) - architectures)):

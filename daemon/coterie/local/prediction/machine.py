@@ -158,6 +158,10 @@ class Machine:
         return bool(self._isolation.confinement.subordinate) if self.is_sandboxed else not self.root_remedy
 
     @cached_property
+    def runs_as_root(self) -> bool:
+        return os.geteuid() == 0
+
+    @cached_property
     def packages(self) -> set[str]:
         return list_installed_packages()
 

@@ -16,12 +16,15 @@ import apprise
 SEND_S_MAX: Final = 30.0
 UNSUPPORTED_URL_MESSAGE: Final = "Apprise does not support this URL; see https://appriseit.com/services"
 MARKDOWN_SERVICES: Final = frozenset(("Discord", "Fluxer", "Guilded", "Mattermost", "Revolt", "Ryver"))
-"""Services that render plain text as Markdown. For all others, Apprise does the necessary escaping."""
+"""Services that render plain text as Markdown, and support backslash escapes."""
 MARKDOWN_TITLE_SERVICES: Final = MARKDOWN_SERVICES | {"Power Automate / Workflows (for MSTeams)"}
 """Apprise escapes only the body of a Teams card."""
 _MARKDOWN_SYNTAX: Final = re.compile(r"[\\`*_\[\]~|#>]")
-_MENTION_START: Final = re.compile(r"@|<(?=\s*at\b)", re.IGNORECASE)
-"""A zero-width space after it disables a mention such as `@everyone`, or Feishu's `<at user_id="all">`."""
+_ACTIVE_MARKUP_START: Final = re.compile(r"@|<(?=\s*[a-z!#])|\](?=\s*[(:])", re.IGNORECASE)
+"""A zero-width space after it disables a mention, a tag such as `<img>` or `<at>`, or a Markdown link or image.
+
+Unlike a backslash, it is invisible in plain text, so it suits every service.
+"""
 
 
 def send_message(message: Mapping[str, Any]) -> str:
@@ -32,7 +35,7 @@ def send_message(message: Mapping[str, Any]) -> str:
         return UNSUPPORTED_URL_MESSAGE
     if "overflow=" not in message["address"]:
         service.overflow_mode = apprise.OverflowMode.TRUNCATE
-    title, body = (_MENTION_START.sub("\\g<0>\u200b", message[part]) for part in ("title", "message"))
+    title, body = (_ACTIVE_MARKUP_START.sub("\\g<0>\u200b", message[part]) for part in ("title", "message"))
     if str(service.service_name) in MARKDOWN_TITLE_SERVICES:
         title = _MARKDOWN_SYNTAX.sub(r"\\\g<0>", title)
     if str(service.service_name) in MARKDOWN_SERVICES:

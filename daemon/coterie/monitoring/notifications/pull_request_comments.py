@@ -12,7 +12,7 @@ from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.forge.api import GitHubApi
 from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
 from coterie.forge.reporting.reports import RESERVED_WRITES
-from coterie.forge.responses import ApiError
+from coterie.forge.responses import ApiError, is_denied
 from coterie.monitoring.notifications.notification import ChangeSummary, format_error, format_tests
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.bounded_cache import BoundedCache
@@ -27,7 +27,6 @@ COMMENT_BYTES_MAX: Final = 60_000
 """GitHub allows 65,536."""
 CACHED_MAX: Final = 256
 _SIGNATURE_CHARS: Final = 32
-_DENIED: Final = (403, 404)
 
 log = structlog.get_logger(__name__)
 
@@ -77,7 +76,7 @@ class PullRequestCommenter:
                 may_create=bool(failures) and has_writes,
             )
         except ApiError as error:
-            if error.status not in _DENIED:
+            if not is_denied(error):
                 raise
             log.warning(
                 "cannot comment on a pull request",
@@ -178,7 +177,7 @@ async def _write_comment(
                 await api.send("PATCH", f"{path}/comments/{existing.id}", {"body": body})
             return
         except ApiError as error:
-            if own or error.status not in _DENIED:  # otherwise this account may not edit the other account's comment
+            if own or not is_denied(error):  # otherwise this account may not edit the other account's comment
                 raise
     if may_create:
         await api.send("POST", f"{path}/{number}/comments", {"body": text.replace(MARKER, sign(login), 1)})

@@ -51,6 +51,13 @@ class RateLimiter:
         bucket = self._refill(key, now)
         bucket.tokens = max(0.0, bucket.tokens - tokens)
 
+    def borrow(self, key: str, tokens: float, now: float) -> float:
+        """Remove `tokens` tokens, even if that leaves a debt. Return how many of them the bucket had."""
+        bucket = self._refill(key, now)
+        covered = min(tokens, max(0.0, bucket.tokens))
+        bucket.tokens -= tokens
+        return covered
+
     def _refill(self, key: str, now: float) -> _Bucket:
         bucket = self._buckets.get(key) or self._buckets.put(key, _Bucket(self._burst, now))
         bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.at) * self._per_s)

@@ -33,8 +33,28 @@ _METADATA: Final = (
 )
 _AS_COMMAND: Final = f'{_METADATA}\nunset DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND\n[ "$1" != %s ] || shift\n'
 """Lets a program that is not a plugin act as one."""
-_WITHOUT_BUILDKIT: Final = "export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false"
-"""Compose would connect to BuildKit itself."""
+COMPOSE_VALUE_OPTIONS: Final = (
+    *("-f", "--file", "-p", "--project-name", "--project-directory", "--profile", "--env-file"),
+    *("--ansi", "--parallel", "--progress"),
+)
+"""The options before Compose's command that take a value."""
+_PRINT_PORTS: Final = r"""
+if [ -z "$COTERIE_RAW_PORTS" ]; then
+    ports=$(COTERIE_RAW_PORTS=1 "$0" "$@") || exit
+    [ -z "$ports" ] || printf '%s\n' "$ports" | sed -E 's/(^| )(invalid IP)?:([1-9])/\10.0.0.0:\3/'
+    exit
+fi
+"""
+"""Runs the script again, and fills in the address that Podman 4.3 omits for a port that is published on all."""
+_COMPOSE_SCRIPT: Final = f"""
+export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false
+previous=
+for word; do
+    case $previous in {" | ".join(COMPOSE_VALUE_OPTIONS)}) previous=; continue ;; esac
+    case $word in compose | -*) previous=$word ;; port) {_PRINT_PORTS} break ;; *) break ;; esac
+done
+"""
+"""Keeps Compose from connecting to BuildKit itself, and corrects `docker compose port`."""
 _BUILDX_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.buildx")
 _FIND_ORIGINAL: Final = """
 original=$(set -f; IFS=:; for directory in $PATH; do
@@ -43,7 +63,7 @@ original=$(set -f; IFS=:; for directory in $PATH; do
 done)
 """
 _DOCKER_SCRIPT: Final = """
-case "$1 $2" in "image build" | "builder build" | "image load") shift ;; esac
+case "$1 $2" in "image build" | "builder build" | "image load" | "container port") shift ;; esac
 if [ "$1" = build ] && [ -z "$DOCKER_HOST$DOCKER_CONTEXT" ] &&
     ! grep -qs '"currentContext"' "${DOCKER_CONFIG:-$HOME/.docker}/config.json"; then
     unset LD_LIBRARY_PATH
@@ -58,10 +78,12 @@ elif [ "$1" = load ]; then
         gzip -dcf -- "${input:--}" | "$original" "$@" --input=
         exit
     fi
+elif [ "$1" = port ]; then
+    %s
 fi
 """
-"""Gives `docker build` the options of Buildx unless a step has selected another daemon, and decompresses the input of
-`docker load`, which Podman 4.3 fails to do."""
+"""Gives `docker build` the options of Buildx unless a step has selected another daemon, decompresses the input of
+`docker load`, which Podman 4.3 fails to do, and corrects `docker port`."""
 
 
 def find_daemon_variables() -> dict[str, str]:
@@ -120,15 +142,15 @@ def _build_scripts(plugins: Mapping[str, str], search_path: str, has_own_engine:
     if has_own_engine:
         scripts[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{_format_call(*_BUILDX_COMMAND)}"
         if _COMPOSE in scripts:
-            scripts[_COMPOSE] = f"{_WITHOUT_BUILDKIT}\n{scripts[_COMPOSE]}"
+            scripts[_COMPOSE] = _COMPOSE_SCRIPT + scripts[_COMPOSE]
     return scripts
 
 
 def install_commands(directory: Path, search_path: str) -> None:
     """Adapt the clients to a job's own engine, with scripts in a `directory` that precedes them on the PATH."""
-    scripts = {"docker": _DOCKER_SCRIPT % _format_call(*_BUILDX_COMMAND)}
+    scripts = {"docker": _DOCKER_SCRIPT % (_format_call(*_BUILDX_COMMAND), _PRINT_PORTS)}
     if shutil.which(_COMPOSE, path=search_path):
-        scripts[_COMPOSE] = _WITHOUT_BUILDKIT
+        scripts[_COMPOSE] = _COMPOSE_SCRIPT
     _write_scripts(
         directory, {name: f'{_FIND_ORIGINAL % name}{script}\nexec "$original" "$@"' for name, script in scripts.items()}
     )

@@ -33,7 +33,8 @@ _ENGINE_VARIABLE_PREFIXES: Final = (
 class ContainerFactory:
     """Creates containers subject to `rules`. `images` records the images that were used.
 
-    `stored` is set if the engine is the job's own.
+    `stored` is set if the engine is the job's own. Ports are published on loopback unless the engine
+    `has_private_network`, where containers need them at the job's other addresses.
     """
 
     puller: ImagePuller
@@ -41,6 +42,7 @@ class ContainerFactory:
     write: Callable[[str], None]
     stored: StoredImages | None = None
     trace: JobTrace = field(default_factory=JobTrace)
+    has_private_network: bool = False
     images: list[str] = field(default_factory=list[str])
     usage: ContainerUsage = field(default_factory=ContainerUsage)
 
@@ -58,11 +60,12 @@ class ContainerFactory:
         rules, client = self.rules, self.client
         workflow_options = rules.parse_options(spec.options)
         image = await self.ensure_image(spec)
+        ports = spec.ports if self.has_private_network else map(format_port_option, spec.ports)
         env_options, client_env = build_env_options({**CI_VARIABLES, **spec.env, **env}, client.allocate_path("env"))
         with self.puller.select_logins(spec) as logins_env:  # `--pull` and `--platform` can cause another pull
             id_ = await client.run_checked(
                 *("create", *options),
-                *(word for port in spec.ports for word in ("--publish", format_port_option(port))),
+                *(word for port in ports for word in ("--publish", port)),
                 *(word for volume in spec.volumes for word in ("--volume", rules.resolve_volume(volume))),
                 *(*workflow_options, *env_options, *self.build_enforced_options(workflow_options)),
                 *(image, *arguments),

@@ -5,6 +5,7 @@ from typing import Final
 
 HUB: Final = "docker.io"
 _OFFICIAL: Final = f"{HUB}/library/"
+_LOOPBACK: Final = re.compile(r"(localhost|127(\.(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)){3})(:\d+)?/", re.ASCII)
 _IMAGE_ID: Final = re.compile(r"(sha256:)?[0-9a-f]{12,64}")
 
 
@@ -25,6 +26,11 @@ def normalize_image_name(image: str) -> str:
 def is_official_image(image: str) -> bool:
     """Return whether this is a Docker Official Image, which no workflow can publish."""
     return qualify_image_name(image).rpartition("/")[0] + "/" == _OFFICIAL
+
+
+def has_loopback_registry(image: str) -> bool:
+    """Return whether Docker would accept plain HTTP, or any certificate, from the image's registry."""
+    return _LOOPBACK.match(image) is not None
 
 
 def list_exact_names(image: str, *, is_podman: bool) -> list[str]:

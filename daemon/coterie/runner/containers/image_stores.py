@@ -4,13 +4,16 @@ Podman trusts everything in a store. It matches short names across registries, a
 its layers. A job that can choose the content of one image in a store could therefore replace or block the others. So
 the store that all jobs share has only Docker Official Images, and every other image goes to the store of a cache scope.
 Only the runner adds images, from a registry or from the machine's engine.
+
+Any other public image is pulled into a *download store*, which has only that name and which no job reads. Each scope
+gets a copy from there.
 """
 
 import errno
 import os
 import shutil
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -36,6 +39,7 @@ UNUSED_S_MAX: Final = 14 * 24 * 3600.0
 CLEANUP_INTERVAL_S: Final = 3600.0
 OPEN_ATTEMPTS_MAX: Final = 3
 _SHARED: Final = "official"
+_DOWNLOAD_PREFIX: Final = "download-"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +64,15 @@ class ImageStore:
     @property
     def _index(self) -> Path:
         return self.directory / "index"
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether new jobs must do without this store, so that images can be removed when the running ones end."""
+        return (self.directory / "closed").exists()
+
+    def set_closed(self, is_closed: bool) -> None:
+        with suppress(FileNotFoundError):
+            (Path.touch if is_closed else Path.unlink)(self.directory / "closed")
 
     async def open(self, stack: ExitStack, *, creates: bool) -> bool:
         """Keep the images from being removed until `stack` closes. Return whether the store exists."""
@@ -97,23 +110,31 @@ class ImageStore:
     def _get_entry(self, name: str) -> Path:
         return self._index / f"image-{hash_name(normalize_image_name(name))}"
 
-    async def remove_unused(self, podman: str, now_s: float) -> None:
+    def list_entries(self) -> list[tuple[Path, str]]:
+        """Return each entry of the index with the ID of its image."""
+        return [(entry, entry.read_text(encoding="ascii").partition(" ")[0]) for entry in self._index.glob("image-*")]
+
+    async def remove_unused(self, now_s: float) -> None:
         """Remove the images that no job has asked for recently, unless a job is running. Raise EngineFailed."""
         with lock_directory(self.directory, is_exclusive=True) as is_locked:
-            if not is_locked:
-                return
-            entries = list(self._index.iterdir())
-            unused = [entry for entry in entries if entry.stat().st_mtime < now_s - UNUSED_S_MAX]
-            if len(unused) == len(entries):
-                await remove_directory(self.directory, self.directory.parent)
-            else:
-                for entry in unused:
-                    entry.unlink()
-                await self._remove_unlisted(self.build_engine(podman))
+            if is_locked:
+                cutoff_s = now_s - UNUSED_S_MAX
+                await self.remove_entries(
+                    [entry for entry in self._index.iterdir() if entry.stat().st_mtime < cutoff_s]
+                )
+
+    async def remove_entries(self, entries: Sequence[Path]) -> None:
+        """Remove entries and their images from a store that is locked exclusively. Raise EngineFailed."""
+        if set(self._index.iterdir()) <= set(entries):
+            await remove_directory(self.directory, self.directory.parent)
+        else:
+            for entry in entries:
+                entry.unlink()
+            await self._remove_unlisted(self.build_engine(shutil.which("podman") or "podman"))
 
     async def _remove_unlisted(self, engine: Engine) -> None:
         """Remove the images that have no entry, such as the former version of a tag."""
-        used = {entry.read_text(encoding="ascii").partition(" ")[0] for entry in self._index.iterdir()}
+        used = {id_ for _, id_ in self.list_entries()}
         if {path.name for path in self.storage.glob("*-images/*") if path.is_dir()} <= used:
             return  # starting Podman is slow
         stored = (await engine.query("images", "--all", "--no-trunc", "--format", "{{.ID}}")).split()
@@ -125,14 +146,23 @@ class ImageStore:
 class JobImageStores:
     """The stores of one job. Its images go to `private`, unless they may go to `shared`. It only reads `inherited`."""
 
-    shared: ImageStore
+    directory: Path
+    shared: ImageStore | None
     private: ImageStore
     inherited: tuple[ImageStore, ...] = ()
 
     @property
     def readable(self) -> tuple[ImageStore, ...]:
         """All stores, in the order in which they are searched."""
-        return self.private, *self.inherited, self.shared
+        return self.private, *self.inherited, *filter(None, (self.shared,))
+
+    def get_download_store(self, name: str) -> ImageStore:
+        return ImageStore(self.directory / f"{_DOWNLOAD_PREFIX}{hash_name(normalize_image_name(name))}")
+
+
+def list_stores(directory: Path) -> list[ImageStore]:
+    paths = (index.parent for index in directory.glob("*/index"))
+    return [ImageStore(path) for path in paths if not path.name.startswith(REMOVED_PREFIX)]
 
 
 def find_stored_image(directory: Path, scopes: Sequence[str], name: str) -> StoredImage | None:
@@ -143,20 +173,24 @@ def find_stored_image(directory: Path, scopes: Sequence[str], name: str) -> Stor
 
 @asynccontextmanager
 async def open_job_stores(
-    directory: Path, scopes: Sequence[str], temporary_dir: Path | None
+    directory: Path, scopes: Sequence[str], temporary_dir: Path, *, saves: bool
 ) -> AsyncGenerator[JobImageStores]:
-    """Open the stores for a job's cache scopes. Its images go to `temporary_dir`, or else to the first scope."""
+    """Open the stores for a job's cache scopes, except closed ones.
+
+    Its images go to the first scope if it `saves`, and otherwise to `temporary_dir`.
+    """
     scoped = [ImageStore(directory / hash_name(scope)) for scope in dict.fromkeys(scopes)]
-    shared, private = ImageStore(directory / _SHARED), ImageStore(temporary_dir) if temporary_dir else scoped.pop(0)
+    is_temporary = not saves or scoped[0].is_closed
+    private, shared = ImageStore(temporary_dir) if is_temporary else scoped.pop(0), ImageStore(directory / _SHARED)
     async with AsyncExitStack() as removal:
-        if temporary_dir:
+        if is_temporary:
             remove_tree(temporary_dir)  # an earlier job with the same directory may have failed to remove it
             removal.push_async_callback(_remove_temporary_store, temporary_dir)
         stack = removal.enter_context(ExitStack())
-        for store in (shared, private):
-            await store.open(stack, creates=True)
-        inherited = [store for store in scoped if await store.open(stack, creates=False)]
-        yield JobImageStores(shared, private, tuple(inherited))
+        has_shared = not shared.is_closed and await shared.open(stack, creates=True)
+        await private.open(stack, creates=True)
+        inherited = [store for store in scoped if not store.is_closed and await store.open(stack, creates=False)]
+        yield JobImageStores(directory, shared if has_shared else None, private, tuple(inherited))
 
 
 async def _remove_temporary_store(directory: Path) -> None:
@@ -167,11 +201,11 @@ async def _remove_temporary_store(directory: Path) -> None:
 async def keep_stores_clean(directory: Path) -> None:
     """Call `clean_stores` periodically, until cancelled."""
     while True:
-        await clean_stores(directory, _log_warning)
+        await clean_stores(directory, log_warning)
         await trio.sleep(CLEANUP_INTERVAL_S)
 
 
-def _log_warning(message: str) -> None:
+def log_warning(message: str) -> None:
     import structlog  # lazy: the import takes longer than many jobs
 
     structlog.get_logger(__name__).warning(message)
@@ -194,4 +228,4 @@ async def _clean(path: Path) -> None:
     elif path.name == SETS_DIR:
         await SavedLayers(path.parent).evict(unix_ms())
     elif (path / "index").exists():
-        await ImageStore(path).remove_unused(shutil.which("podman") or "podman", unix_ms() / 1000)
+        await ImageStore(path).remove_unused(unix_ms() / 1000)

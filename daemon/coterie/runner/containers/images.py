@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -40,39 +41,54 @@ class StoredImages:
             return visible.id
         if local := await find_image(self.machine.client.engine, name):
             if visible is None or stored is None or stored.source_id != local.id:
-                stored = await self._copy(local.id, local.tags)
+                stored = await self._copy(self.machine.client.engine, local.id, local.tags)
                 stores.private.record(name, stored)
             return stored.id
-        store = stores.shared if is_official_image(name) and not spec.username else stores.private
         if visible is None or stored is None:
-            return await self._pull(spec, store)
-        if stored.source_id or "@" in name or unix_ms() - stored.pulled_ms < TAG_AGE_MS_MAX:
+            return await self._fetch(spec)
+        if stored.source_id or "@" in name or _is_fresh(stored):
             return stored.id
         try:
-            return await self._pull(spec, store)
+            return await self._fetch(spec)
         except JobStepFailed:
             self.job.write(f"##[warning]Cannot check {name} for a newer version, so the stored image is used.")
             return stored.id
 
-    async def _pull(self, spec: ContainerSpec, store: ImageStore) -> str:
+    async def _fetch(self, spec: ContainerSpec) -> str:
+        """Add an image to one of the job's stores, and return its ID."""
+        name, stores = spec.image, self.stores
+        if stores.shared and is_official_image(name) and not spec.username:
+            return (await self._pull(spec, stores.shared)).id
+        if spec.username or self.machine.uses_machine_logins or "@" in name:  # a copy would have another digest
+            return (await self._pull(spec, stores.private)).id
+        with ExitStack() as stack:
+            await (downloads := stores.get_download_store(name)).open(stack, creates=True)
+            if (download := downloads.find(name)) is None or not _is_fresh(download):
+                download = await self._pull(spec, downloads)
+            image = stores.private.find(name)
+            if image is None or image.id != download.id:
+                image = await self._copy(self._open(downloads), download.id, (name,))
+        stores.private.record(name, replace(download, id=image.id))
+        return image.id
+
+    async def _pull(self, spec: ContainerSpec, store: ImageStore) -> StoredImage:
         engine = self._open(store)
         await self.machine.with_engine(engine).pull(spec)
         if (image := await find_image(engine, qualify_image_name(spec.image))) is None:
             raise JobStepFailed(f"image {spec.image} was pulled, but is missing from {store.directory}")
-        store.record(spec.image, StoredImage(image.id, unix_ms()))
-        return image.id
+        store.record(spec.image, stored := StoredImage(image.id, unix_ms()))
+        return stored
 
-    async def _copy(self, source_id: str, tags: tuple[str, ...]) -> StoredImage:
-        client, engine = self.machine.client, self._open(self.stores.private)
-        archive = client.allocate_path("archive")
+    async def _copy(self, source: Engine, source_id: str, tags: tuple[str, ...]) -> StoredImage:
+        engine, archive = self._open(self.stores.private), self.machine.client.allocate_path("archive")
         try:
-            await client.engine.query("save", "--output", str(archive), source_id, timeout_s=COPY_S_MAX)
+            await source.query("save", "--output", str(archive), source_id, timeout_s=COPY_S_MAX)
             output = await engine.query("pull", "--quiet", f"docker-archive:{archive}", timeout_s=COPY_S_MAX)
             image = StoredImage(output.split()[-1], unix_ms(), source_id)
             if tags:
                 await engine.query("tag", image.id, *map(qualify_image_name, tags))
         except EngineFailed as error:
-            raise JobStepFailed(f"cannot copy an image from {client.engine} to the job's engine: {error}") from None
+            raise JobStepFailed(f"cannot copy an image to the job's engine: {error}") from None
         finally:
             archive.unlink(missing_ok=True)
         return image
@@ -81,12 +97,16 @@ class StoredImages:
         return store.build_engine(self.job.client.engine.program)
 
 
+def _is_fresh(image: StoredImage) -> bool:
+    return unix_ms() - image.pulled_ms < TAG_AGE_MS_MAX
+
+
 async def predict_image_id(engine: Engine, directory: Path, scopes: Sequence[str], name: str) -> str:
     """Return the ID of the image that a job would use, or "" if it would pull one. May raise JobStepFailed."""
     if local := await find_image(engine, validate_image_name(name)):
         return local.id
     stored = find_stored_image(directory, scopes, name)
-    return stored.id if stored and unix_ms() - stored.pulled_ms < TAG_AGE_MS_MAX else ""
+    return stored.id if stored and _is_fresh(stored) else ""
 
 
 def list_base_images(dockerfile: str) -> list[str]:

@@ -138,7 +138,8 @@ class JobContainers:
         rules = ContainerRules(
             engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
         )
-        factory = ContainerFactory(puller, rules, setup.write, stored, setup.trace)
+        is_private = stored is not None and setup.has_private_network
+        factory = ContainerFactory(puller, rules, setup.write, stored, setup.trace, is_private)
         if stored is None:
             self._nursery.start_soon(self._engines.remove_orphans)
             self._nursery.start_soon(self._sample_usage, factory)

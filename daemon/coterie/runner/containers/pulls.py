@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed
-from coterie.runner.containers.image_names import list_exact_names, qualify_image_name
+from coterie.runner.containers.image_names import has_loopback_registry, list_exact_names, qualify_image_name
 from coterie.runner.containers.job_engine import JobEngine
 from coterie.runner.containers.logins import LOGINS_HINT, encode_login, replace_logins, use_login
 from coterie.runner.containers.spec import ContainerSpec
@@ -49,8 +49,10 @@ class ImagePuller:
 
     async def pull(self, spec: ContainerSpec) -> None:
         """Pull the image. Raise JobStepFailed on failure."""
+        name = qualify_image_name(spec.image)
+        options = ["--tls-verify=false"] if self.client.engine.is_podman and has_loopback_registry(name) else []
         with self.select_logins(spec) as env:
-            exit_status = await self.client.run("pull", qualify_image_name(spec.image), env=env, listener=self.write)
+            exit_status = await self.client.run("pull", *options, name, env=env, listener=self.write)
         if not exit_status.ok:
             hint = "" if spec.username else self.logins_hint
             raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled{hint}")

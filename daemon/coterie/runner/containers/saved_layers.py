@@ -115,15 +115,18 @@ class SavedLayers:
                     await remove_directory(item.directory, self._image_dir)
                     excess -= item.size
 
-    def _list(self, now_ms: int) -> tuple[list[LayerSet], list[LayerSet]]:
-        """Return the sets that jobs may use, most recently used first, and the others."""
+    def list_all(self) -> list[LayerSet]:
         sets: list[LayerSet] = []
         for path in self._directory.glob("*"):
             if match := _SET_NAME.fullmatch(path.name):
                 with suppress(FileNotFoundError):  # another process has just removed it
                     sets.append(LayerSet(path, match[1], int(match[2]), int(match[3]), path.stat().st_mtime_ns))
+        return sets
+
+    def _list(self, now_ms: int) -> tuple[list[LayerSet], list[LayerSet]]:
+        """Return the sets that jobs may use, most recently used first, and the others."""
         current, outdated, counts = list[LayerSet](), list[LayerSet](), Counter[str]()
-        for item in sorted(sets, key=lambda item: -item.used_ns):
+        for item in sorted(self.list_all(), key=lambda item: -item.used_ns):
             is_current = now_ms - item.created_ms < AGE_MS_MAX and counts[item.scope_hash] < SETS_PER_SCOPE_MAX
             counts[item.scope_hash] += is_current
             (current if is_current else outdated).append(item)

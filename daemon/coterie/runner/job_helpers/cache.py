@@ -15,6 +15,7 @@ from typing import Final
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.runner.job_helpers import remove_on_failure
+from coterie.runner.job_helpers.real_paths import RealPaths, get_parent, join
 from coterie.runner.job_helpers.tar_program import TarMember, create_archive, list_members, start_extraction
 from coterie.sandbox.hosted_paths import HOSTED_HOME
 from coterie.sandbox.untrusted_files import remove_tree
@@ -84,12 +85,13 @@ def unpack(
             overwrites = False
             for member in members:
                 observe(member)
-                path = checker.check(member)
+                path, _ = checker.check(member)
                 if not overwrites and (root := checker.find_new_root(path)):
                     new_paths.add(root)
                     extraction.release(member.offset)
                 else:
                     overwrites = True
+            _remove_links(checker.real_paths.replaced_links)
     except BaseException:  # includes cancellation
         for path in new_paths:
             _remove(Path(path))
@@ -100,9 +102,18 @@ def unpack(
 
 
 def locate_members(names: Iterable[str], patterns: str) -> list[str]:
-    """Return the paths to which members would be extracted. Raise UserError if `patterns` do not allow one."""
+    """Return the real paths to which members would be extracted. Raise UserError if `patterns` do not allow one."""
     checker = _MemberChecker(_parse_patterns(patterns))
-    return [checker.check(TarMember(0, "-", name, "")) for name in names]
+    return [checker.check(TarMember(0, "-", name, ""))[1] for name in names]
+
+
+def _remove_links(links: Iterable[str]) -> None:
+    """If tar could not replace one of these links, it would carry on and write through it."""
+    for link in links:
+        try:
+            os.unlink(link)
+        except OSError as error:
+            raise UserError(f"cannot replace the symlink {link!r}: {error.strerror}") from None
 
 
 def _remove(path: Path) -> None:
@@ -113,60 +124,68 @@ def _remove(path: Path) -> None:
 
 
 class _MemberChecker:
-    """Checks the members of one archive, in order, against the paths that `allowed` matches."""
+    """Checks the members of one archive, in order, against the paths that `allowed` matches.
+
+    A member's name must be in such a path, and so must the real directory to which it is written.
+    """
 
     def __init__(self, allowed: FilePatterns) -> None:
+        self.real_paths = RealPaths()
         self._allowed = allowed
         self._workspace, self._home = os.getcwd(), _get_home()
-        self._links = set[str]()
-        self._directories = {"/"}
         self._is_allowed_directory = cache(self._is_allowed)
         self._find_cached_root = cache(self._find_root)
+        self._resolve_cached_parent = cache(self._resolve_parent)
+        self._find_cached_boundary = cache(self._find_boundary)
 
-    def check(self, member: TarMember) -> str:
-        """Return a member's absolute path. Raise UserError if it is not allowed, or is under a link in the archive."""
-        path = self._check_name(member.name, member)
+    def check(self, member: TarMember) -> tuple[str, str]:
+        """Return a member's absolute path and its real path. Raise UserError if it is not allowed."""
+        path, real = self._check_name(member.name, member)
         if member.kind == "h":
             self._check_name(member.target, member)
-        if member.kind in "lh":  # a hard link to a symlink is a symlink too
-            if path in self._directories:
-                raise _build_link_error(path)
-            self._links.add(path)
-        return path
+        self.real_paths.add(real, is_link=member.kind in "lh")  # a hard link to a symlink is a symlink too
+        return path, real
 
-    def _check_name(self, name: str, member: TarMember) -> str:
-        if ".." in _LEADING_DOTS.sub("", name).split("/"):  # after a symlink, `..` could lead anywhere
+    def _check_name(self, name: str, member: TarMember) -> tuple[str, str]:
+        if ".." in name and ".." in _LEADING_DOTS.sub("", name).split("/"):  # after a symlink, it could lead anywhere
             raise UserError(f"cache member {name!r} escapes its directory")
         if self._home and name.startswith(ARCHIVED_HOME):
             name = self._home + name.removeprefix(ARCHIVED_HOME)
-        path = os.path.normpath(f"/{name.lstrip('/')}" if name.startswith("/") else f"{self._workspace}/{name}")
-        if not self._is_allowed(path):
+        absolute = name if name.startswith("/") else f"{self._workspace}/{name}"
+        parent, _, last = absolute.strip("/").rpartition("/")
+        directory, real_directory = self._resolve_cached_parent(parent)
+        if not real_directory or not self._is_allowed(path := join(directory, last)):
             raise UserError(f"cache member {member.name!r} is outside the cache's paths")
-        directory = path if name.rstrip("/").endswith("/.") else _get_parent(path)  # `link/.` is the link's target
-        while directory not in self._directories:
-            if directory in self._links:
-                raise _build_link_error(directory)
-            self._directories.add(directory)
-            directory = _get_parent(directory)
-        return path
+        return path, join(real_directory, last)
+
+    def _resolve_parent(self, parent: str) -> tuple[str, str]:
+        """Return a member's directory and its real path, which is empty if a link leads out of the cache's path."""
+        directory = os.path.normpath(f"/{parent}")
+        real = self.real_paths.resolve(directory)
+        return directory, real if f"{real}/".startswith(self._find_cached_boundary(directory)) else ""
+
+    def _find_boundary(self, directory: str) -> str:
+        """Return the real path of the outermost match at or above `directory` with a trailing slash, if there is one.
+
+        The job has chosen the links above a match, and a link that it names. Any other may come from an earlier cache.
+        """
+        if directory == "/" or not self._is_allowed_directory(directory):
+            return ""
+        if boundary := self._find_cached_boundary(get_parent(directory)):
+            return boundary
+        if directory in self._allowed.search_paths:
+            return f"{self.real_paths.resolve(directory).rstrip('/')}/"
+        return f"{join(self.real_paths.resolve(get_parent(directory)), os.path.basename(directory))}/"
 
     def _is_allowed(self, path: str) -> bool:
         """Return whether the path or one of its ancestors matches."""
-        return (path != "/" and self._is_allowed_directory(_get_parent(path))) or self._allowed.matches(path)
+        return (path != "/" and self._is_allowed_directory(get_parent(path))) or self._allowed.matches(path)
 
     def find_new_root(self, path: str) -> str:
         """Return the outermost allowed path at or above `path` that did not exist before, or an empty string."""
-        return self._find_cached_root(_get_parent(path)) or self._find_cached_root(path)
+        return self._find_cached_root(get_parent(path)) or self._find_cached_root(path)
 
     def _find_root(self, path: str) -> str:
         if path == "/" or not self._is_allowed(path):
             return ""
-        return self._find_cached_root(_get_parent(path)) or ("" if os.path.lexists(path) else path)
-
-
-def _get_parent(path: str) -> str:
-    return path.rpartition("/")[0] or "/"
-
-
-def _build_link_error(path: str) -> UserError:
-    return UserError(f"cache member {path!r} is a symlink with other members under it")
+        return self._find_cached_root(get_parent(path)) or ("" if os.path.lexists(path) else path)

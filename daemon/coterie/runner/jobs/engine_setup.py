@@ -85,8 +85,8 @@ async def prepare_engine(
         return
     confinement = replace(confinement, shown=(*confinement.shown, *plugins.values()))
     job_dir, image_dir = Path(confinement.job_dir), images.directory.resolve()
-    temporary_dir, layers = None if images.saves else job_dir.with_suffix(".images"), SavedLayers(image_dir)
-    async with open_job_stores(image_dir, images.scopes, temporary_dir) as stores:
+    temporary_dir, layers = job_dir.with_suffix(".images"), SavedLayers(image_dir)
+    async with open_job_stores(image_dir, images.scopes, temporary_dir, saves=images.saves) as stores:
         with ExitStack() as stack:
             storages = [store.storage for store in stores.readable]
             sets = layers.open(stack, images.scopes, storages)

@@ -284,8 +284,7 @@ class GuardedArtifactStore:
         return artifacts
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
-        self._trace.block("it read the artifacts of another run")
-        self._trace.inherit_taint()  # the ID can be that of the job's own run
+        self._trace.record_run_lookup()
         return self._store.list_run_artifacts(run)
 
     def has_artifact(self, name: str) -> bool:

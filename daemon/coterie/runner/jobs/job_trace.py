@@ -41,13 +41,11 @@ class JobTrace:
     """The observations about one job. Unless it `is_enabled`, those that cost time are left out.
 
     `paths` are the parts of contexts that the job read, and `inputs` has the values of its other inputs, by name.
-    `obstacle` is the first reason why its result is not reusable. A job `is_tainted` if it can have received the reused
-    artifacts or outputs of another ref. A privileged job could restore its caches and layers, so it saves none.
+    `obstacle` is the first reason why its result is not reusable.
     """
 
     is_enabled: bool = False
     is_run_tainted: Callable[[], bool] = lambda: False
-    is_tainted: bool = False
     paths: set[str] = field(default_factory=set[str])
     inputs: dict[str, object] = field(default_factory=dict[str, object])
     restored: set[Cache] = field(default_factory=set[Cache])
@@ -55,6 +53,19 @@ class JobTrace:
     saved: list[Cache] = field(default_factory=list[Cache])
     obstacle: str = ""
     _has_run_program: bool = False
+    _is_tainted: bool = False
+
+    @property
+    def is_tainted(self) -> bool:
+        """Whether the job can have received the reused artifacts or outputs of another ref.
+
+        A privileged job could restore the caches and layers of such a job, so it saves none.
+        """
+        return self._is_tainted
+
+    def inherit_taint(self) -> None:
+        """Record that the job meets the other results of its run. If the run is tainted now, the job stays so."""
+        self._is_tainted = self._is_tainted or self.is_run_tainted()
 
     def block(self, reason: str) -> None:
         self.obstacle = self.obstacle or reason
@@ -118,8 +129,10 @@ class JobTrace:
         self.record_input(ARTIFACTS, describe_artifacts(artifacts))
         self.inherit_taint()
 
-    def inherit_taint(self) -> None:
-        self.is_tainted = self.is_tainted or self.is_run_tainted()
+    def record_run_lookup(self) -> None:
+        """Record that the job listed the artifacts of a run by its ID, which can be that of its own run."""
+        self.block("it read the artifacts of another run")
+        self.inherit_taint()
 
     @asynccontextmanager
     async def watch_event_file(self, path: Path) -> AsyncGenerator[None]:

@@ -66,7 +66,8 @@ class JobReuse:
             request.log.handle_line(f"##[error]{_NEWLY_PRIVILEGED}")
             return JobOutcome("failure", _NEWLY_PRIVILEGED)
         trace = self._trace = JobTrace(is_run_tainted=earlier.is_tainted)
-        trace.is_tainted = has_dependencies(workflow, request.job) and earlier.is_tainted()
+        if has_dependencies(workflow, request.job):
+            trace.inherit_taint()
         request = replace(request, config=replace(request.config, trace=trace))
         obstacle = earlier.obstacle or find_job_obstacle(request, workflow, default)
         if obstacle := obstacle or ("debug logging is on" if "debug" in build_runner_context(request.config) else ""):
@@ -104,7 +105,7 @@ class JobReuse:
         """Return the result to record. A reused one keeps its original outputs, log, steps and times."""
         if (match := self._match) is not None:
             result = replace(to_task_result(match.done), reason=f"reused from {match.run[:RUN_CHARS_SHOWN]}")
-        self._trace.inherit_taint()
+        self._trace.inherit_taint()  # a rerun can keep this result, but replace the one that tainted the run
         if self._record is not None and self._trace.is_tainted:
             return replace(result, reuse=replace(self._record, is_tainted=True))
         return replace(result, reuse=self._record)

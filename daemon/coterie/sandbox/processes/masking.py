@@ -32,6 +32,7 @@ _ALWAYS_MASKED = (
     *("/sys/kernel/debug", "/sys/kernel/tracing"),
 )
 _PASSWD_FILE = "/etc/passwd"
+_GROUP_FILE = "/etc/group"
 _STAGING_DIR = "/dev/.masks"
 """Where the replacements for files are mounted during the set-up. The kernel clones only mounts that are attached."""
 
@@ -95,8 +96,8 @@ def _scan(directory: str) -> list[os.DirEntry[str]]:
 class Masks:
     """Replaces directories by empty, writable ones, and deletes or empties files. The host's are never modified.
 
-    Conda's records are redacted instead, and /etc/passwd gets the line `account`. The replacements are in
-    `scratch_dir`. Create this object while that is still writable.
+    Conda's records are redacted instead, /etc/passwd gets the line `account`, and /etc/group a `docker` group. The
+    replacements are in `scratch_dir`. Create this object while that is still writable.
     """
 
     def __init__(self, paths: list[str], scratch_dir: str, account: str) -> None:
@@ -106,6 +107,7 @@ class Masks:
         """Each file, with the function that rewrites it unless it is to be hidden."""
         if account:
             self._files[os.path.realpath(_PASSWD_FILE)] = lambda content: set_account(content, os.fsencode(account))
+            self._files[os.path.realpath(_GROUP_FILE)] = lambda content: add_docker_group(content, os.fsencode(account))
         self._scratch = create_empty_tree(scratch_dir)
         self._directories = {
             path: create_empty_tree(f"{scratch_dir}/{number}")
@@ -154,6 +156,14 @@ def set_account(passwd: bytes, account: bytes) -> bytes:
     name = account.partition(b":")[0] + b":"
     lines = [account if line.startswith(name) else line for line in passwd.splitlines()]
     return b"\n".join([*lines, *([] if account in lines else [account]), b""])
+
+
+def add_docker_group(groups: bytes, account: bytes) -> bytes:
+    """Add the group that workflows expect, unless it exists, as another name for the primary group of `account`."""
+    if any(line.startswith(b"docker:") for line in groups.splitlines()):
+        return groups
+    name, _, _, group_id, *_ = account.split(b":")
+    return b"\n".join([*groups.splitlines(), b"docker:x:%b:%b" % (group_id, name), b""])
 
 
 def _read_file(path: str) -> bytes | None:

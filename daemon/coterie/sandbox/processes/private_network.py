@@ -3,8 +3,10 @@
 import _socket as socket  # see supervisor.py
 import array
 import errno
+import fcntl
 import marshal
 import os
+import struct
 import sys
 from collections.abc import Callable, Sequence
 
@@ -23,6 +25,9 @@ _FIRST_NONSTANDARD_FD = 3
 _IPV6_SYSCTLS = "/proc/sys/net/ipv6"
 _IPV6_DELAYS = ("accept_dad", "router_solicitation_delay")
 """These would leave a job without IPv6 for its first seconds, to detect conflicts on a link with no other host."""
+_BRIDGE_ADDRESS = "172.17.0.1"
+"""The address of Docker's bridge, at which containers on GitHub reach the job."""
+_SIOCSIFADDR, _SIOCSIFNETMASK = 0x8916, 0x891C
 
 
 class PrivateNetwork:
@@ -42,6 +47,8 @@ class PrivateNetwork:
     ) -> None:
         self._program = program
         self._diverts = divert_program is not None
+        # In a Docker container, this address is how the machine itself reaches its host, and often its proxy or forge.
+        self._has_bridge_address = firewall is None and not _is_gateway(_BRIDGE_ADDRESS)
         self._add_routes: Callable[[], None] | None = None
         if firewall is None and not self._diverts:
             # Lazy, because few jobs need it, but before the sandbox hides any module.
@@ -60,6 +67,8 @@ class PrivateNetwork:
             for name in _IPV6_DELAYS:
                 with open(f"{_IPV6_SYSCTLS}/conf/default/{name}", "w") as file:
                     file.write("0")
+        if self._has_bridge_address:
+            _add_local_address(_BRIDGE_ADDRESS)
         namespaces = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in ("user", "net")]
         descriptors = [*namespaces, *(_open_diversion_sockets() if self._diverts else ())]
         self._send(b"connect", descriptors)
@@ -99,6 +108,21 @@ class PrivateNetwork:
     def _send(self, message: bytes, descriptors: list[int]) -> None:
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
         self._channel.sendmsg([message], rights)
+
+
+def _is_gateway(address: str) -> bool:
+    """Return whether a route of this process's network leads through an IPv4 address."""
+    gateway = b"%08X" % int.from_bytes(socket.inet_aton(address), sys.byteorder)
+    with open("/proc/self/net/route", "rb") as routes:
+        return any(route.split()[2] == gateway for route in routes)
+
+
+def _add_local_address(address: str) -> None:
+    """Add one IPv4 address to the loopback interface. See netdevice(7)."""
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    for request, value in ((_SIOCSIFADDR, address), (_SIOCSIFNETMASK, "255.255.255.255")):
+        fcntl.ioctl(sock, request, struct.pack("16sH2x4s16x", b"lo:1", socket.AF_INET, socket.inet_aton(value)))
+    sock.close()
 
 
 def _open_diversion_sockets() -> list[int]:

@@ -151,6 +151,7 @@ class Proposer:
         election = self._quorum.get_election(sequence)
         if (
             election is None
+            or (run is not None and self._quorum.get_epoch(run) is None)
             or self._quorum.me not in election.epoch.voters
             or not self._quorum.has_quorum(election.epoch.voters)
         ):

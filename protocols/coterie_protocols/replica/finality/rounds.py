@@ -11,6 +11,7 @@ from coterie_protocols.consensus.certificates import build_vote_message, is_sign
 from coterie_protocols.consensus.paxos import find_binding_value, has_enough_votes, may_skip_prepare
 from coterie_protocols.effects import Send
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import MS_MAX
 from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.reaction import Reaction
@@ -72,7 +73,8 @@ class Rounds:
         self, election: Election, after: int, get_value: ValueSource, retries: int, reaction: Reaction
     ) -> None:
         promised = self._voter.promises.get(election.slot).promised
-        number = 1 + max(after, 0 if promised is None else promised.round)
+        # A ballot that is used again keeps its value, because the local voter has accepted that first.
+        number = min(MS_MAX, 1 + max(after, 0 if promised is None else promised.round))
         self._request_votes(self._add_round(election, number, get_value, retries, reaction), None, reaction)
 
     def _add_round(

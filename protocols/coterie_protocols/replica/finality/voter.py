@@ -34,6 +34,7 @@ from coterie_protocols.effects import Send
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.scheduling.proposals import is_recordable
 from coterie_protocols.scheduling.quorum import Quorum
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Events
@@ -95,7 +96,7 @@ class Voter:
             slot
         ):
             return None
-        if value is not None and not self._has_events_for(slot, value):
+        if value is not None and not (self._has_events_for(slot, value) and is_recordable(value)):
             return None
         previous = self.promises.get(slot)
         votes = previous.prepare(ballot) if value is None else previous.accept(ballot, value)

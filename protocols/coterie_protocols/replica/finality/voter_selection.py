@@ -8,6 +8,7 @@ from coterie_protocols.clock.decisions import VOTERS_MAX, SetVoters, VoterChange
 from coterie_protocols.consensus.sequence import Epoch
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import MS_MAX
 from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -18,6 +19,8 @@ REPLACEMENT_DELAY_S: Final = 3.0
 """How long an admin waits for other events before it replaces voters that were removed."""
 FORCED_GAP_MIN: Final = 1_000_000
 """The number of positions that a forced change skips, because the lost voters may have decided more than is known."""
+DECISIONS_MAX: Final = 2**32
+"""More than any voters decide between two forced changes. Greater positions are forged, and are not skipped."""
 
 
 @dataclass(slots=True)
@@ -100,8 +103,10 @@ class VoterSelection:
 
     def _force(self, voters: tuple[PeerId, ...], named: bool, now: Instant) -> SetVoters:
         # The time keeps the positions of concurrent forced changes apart, and usually in order.
-        state = self.scheduler.state
-        position = max(state.sequence.get_next_position(state.authority) + FORCED_GAP_MIN, 1000 * now.wall_ms)
+        sequence, authority = self.scheduler.state.sequence, self.scheduler.state.authority
+        forced = max((epoch.position for epoch in sequence.get_epochs(authority) if epoch.forced_by), default=0)
+        next_position = min(sequence.get_next_position(authority), forced + DECISIONS_MAX)
+        position = min(MS_MAX, max(next_position + FORCED_GAP_MIN, 1000 * now.wall_ms))
         if self.promises.has_forgotten:
             self.promises.reliable_from = position
         return SetVoters(voters, named, position)

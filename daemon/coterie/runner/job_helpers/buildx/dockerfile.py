@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-_LINK_FLAG: Final = re.compile(rb"^([ \t]*(?:COPY|ADD)(?:[ \t]+--\S+)*?)[ \t]+--link(?:=\w+)?(?=\s)", re.I | re.M)
+LINK_FLAG: Final = re.compile(rb"^([ \t]*(?:COPY|ADD)(?:[ \t]+--\S+)*?)[ \t]+--link(?:=\w+)?(?=\s)", re.I | re.M)
 _FROM_SCRATCH: Final = re.compile(
     rb"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*scratch(?:[ \t]+AS[ \t]+\S+)?[ \t\r]*$", re.I | re.M
 )
@@ -12,7 +12,7 @@ _ONBUILD: Final = re.compile(rb"^[ \t]*ONBUILD\s", re.I | re.M)
 
 def adapt_dockerfile(content: bytes, target: str, *, has_labels: bool, has_platform: bool) -> tuple[bytes, str]:
     """Return the Dockerfile to build, and its target stage."""
-    content = _LINK_FLAG.sub(rb"\1", content)  # an optimization, which most versions of Podman reject
+    content = LINK_FLAG.sub(rb"\1", content)  # an optimization, which most versions of Podman reject
     if has_platform:  # Podman 4 tells the cached layers of platforms apart only by their base images and arguments
         content = _FROM_SCRATCH.sub(rb"\g<0>\nARG TARGETPLATFORM", content)
     # It also keeps the labels of a cached image, unless the target is the last stage.

@@ -1,0 +1,74 @@
+"""Finds the Dockerfiles that a Compose command builds."""
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final, cast
+
+import yaml
+
+from coterie.local.prediction.program_calls import RepositoryFiles
+from coterie.runner.containers.docker_client import COMPOSE_VALUE_OPTIONS
+
+SERVICES_MAX: Final = 100
+_DEFAULT_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+_Mapping = dict[str, object]
+
+
+def list_compose_builds(arguments: Sequence[str], directory: str, files: RepositoryFiles) -> Iterator[tuple[str, bool]]:
+    """Yield the text of each Dockerfile, and whether Compose may find or pull its image instead of building it."""
+    paths, project_dir, command, words = list[str](), "", "", iter(arguments)
+    for word in words:
+        name, equals, value = word.partition("=")
+        if not word.startswith("-"):
+            command = word
+            break
+        if name in COMPOSE_VALUE_OPTIONS and not equals:
+            value = next(words, "")
+        if name in ("-f", "--file"):
+            paths.append(value)
+        elif name == "--project-directory":
+            project_dir = value
+    if command not in ("build", "create", "run", "up") or "--no-build" in (operands := set(words)):
+        return
+    base = project_dir or os.path.dirname(next(iter(paths), ""))
+    services = _read_services(paths, directory, base, files)
+    named = [name for name in services if name in operands]
+    for name in (named or [name for name in services if "profiles" not in services[name]])[:SERVICES_MAX]:
+        if build := _as_mapping(services[name].get("build")):
+            path = os.path.join(base, _get_text(build, "context"), _get_text(build, "dockerfile") or "Dockerfile")
+            may_skip = "image" in services[name] and command != "build" and "--build" not in operands
+            yield _get_text(build, "dockerfile_inline") or files.read(directory, path), may_skip
+
+
+def _read_services(paths: Sequence[str], directory: str, base: str, files: RepositoryFiles) -> dict[str, _Mapping]:
+    """Return the services of all files, each with its `build` as a mapping."""
+    texts = [files.read(directory, path) for path in paths]
+    for path in () if paths else (os.path.join(base, name) for name in _DEFAULT_FILES):
+        if text := files.read(directory, path):
+            texts = [text, files.read(directory, re.sub(r"\.ya?ml$", r".override\g<0>", path))]
+            break
+    services = dict[str, _Mapping]()
+    for text in texts:
+        try:
+            document = yaml.load(text, yaml.BaseLoader)
+        except (yaml.YAMLError, RecursionError):  # Compose reports an invalid file
+            return {}
+        for name, value in list(_as_mapping(_as_mapping(document).get("services")).items())[:SERVICES_MAX]:
+            earlier, service = services.get(name, {}), _as_mapping(value)
+            build = service.get("build")
+            build = {"context": build} if isinstance(build, str) else _as_mapping(build)
+            services[name] = {**earlier, **service, "build": {**_as_mapping(earlier.get("build")), **build}}
+    return services
+
+
+def _as_mapping(value: object) -> _Mapping:
+    """Return a mapping with the entries that it merges, or an empty one for any other value."""
+    mapping = cast("_Mapping", value) if isinstance(value, dict) else {}
+    merged = mapping.get("<<")
+    return {**cast("_Mapping", merged), **mapping} if isinstance(merged, dict) else mapping
+
+
+def _get_text(mapping: _Mapping, key: str) -> str:
+    value = mapping.get(key)
+    return value if isinstance(value, str) else ""
