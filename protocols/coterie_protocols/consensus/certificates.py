@@ -11,7 +11,6 @@ from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.encoding import Cid, encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, verify_untrusted
-from coterie_protocols.membership.authority import Authority
 
 VOTE_DOMAIN: Final = b"coterie/vote/1\n"
 
@@ -27,11 +26,6 @@ def is_signed_by(voter: PeerId, message: bytes, signature: bytes) -> bool:
     except BadMessage:
         return False
     return True
-
-
-def is_by_former_voter(header: Header, authority: Authority) -> bool:
-    """Return whether an event's author was removed, or had no role that allows it to vote or to choose the voters."""
-    return not (authority.had_role(header, "work") or authority.had_role(header, "admin"))
 
 
 @dataclass(slots=True)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Decision, Grant, SetVoters, VoterChange
 from coterie_protocols.clock.event import Header
-from coterie_protocols.consensus.certificates import DecisionRecord, is_by_former_voter
+from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -82,7 +82,7 @@ class CoterieSequence:
             key=lambda item: (
                 item[1].position,
                 not item[1].forced_by,
-                is_by_former_voter(item[0], authority),
+                authority.is_after_removal(item[0]),
                 item[0].cid,
             )
         )
@@ -152,11 +152,11 @@ def _get_order(record: DecisionRecord) -> tuple[int, Cid]:
 def _is_valid(record: DecisionRecord, epochs: Sequence[Epoch], authority: Authority) -> bool:
     op = record.op
     if op.slot.sequence == COTERIE_SEQUENCE:
-        # Earlier voters still have their keys. Only one that may have been restored can continue an epoch that has
-        # ended, and never past the voters that an admin has forced.
+        # Earlier voters still have their keys. A member can continue an epoch that has ended, because it may have
+        # been restored, but never past the voters that an admin has forced.
         later = (epoch for epoch in epochs if op.epoch < epoch.position <= op.slot.position)
         if op.epoch >= op.slot.position or any(
-            item.forced_by or (not _begins(op, item) and is_by_former_voter(record.header, authority)) for item in later
+            item.forced_by or (not _begins(op, item) and authority.is_after_removal(record.header)) for item in later
         ):
             return False
     return any(epoch.position == op.epoch and record.is_certified_by(epoch.voters) for epoch in epochs)

@@ -19,7 +19,7 @@ from coterie_protocols.clock.decisions import (
 )
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import RULES_V3, RunId, Submit, TaskSpec
-from coterie_protocols.consensus.certificates import DecisionRecord, is_by_former_voter
+from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.task import ClaimRecord, TaskAttemptState, TaskRecord
@@ -151,7 +151,7 @@ def resolve_decisions(valid: Iterable[DecisionRecord], events: RunEvents, author
 
     def get_precedence(record: DecisionRecord) -> tuple[bool, int, int, Cid]:
         op = record.op
-        is_late_seal = isinstance(op.value, Seal) and is_by_former_voter(record.header, authority)
+        is_late_seal = isinstance(op.value, Seal) and authority.is_after_removal(record.header)
         return is_late_seal, op.slot.position, -op.epoch, record.header.cid
 
     for record in sorted(valid, key=get_precedence):

@@ -16,8 +16,6 @@ fixes it. `_derive` applies the first rule that matches:
 6. Its needs decide. It waits while one of them is unfinished, and is skipped if one did not succeed and the task is not
    conditional. Otherwise it can be claimed, subject to `max-parallel`.
 
-If only a decision keeps the run valid, a task that gets no status from these rules is cancelled unless it is granted.
-
 `get_view` finally reports the unfinished tasks of an invalidated run as cancelled. That rule is not cached.
 
 Deriving every view after every event would take quadratic time, so `DerivedTasks` caches the views. Each is absent,
@@ -210,18 +208,10 @@ class RunTasks(RunRecords):
         if cancel is None and (call := self._graph.opened_calls.get(spec.id)) is not None:
             cancel = self._get_call_cancel(self.specs[call], (*spec.callers, call), authority)
         view = self._derive_uncancelled(spec, task_state, authority)
-        if cancel is None and view.status is None and self._lacks_authority(spec, authority):
-            return TaskView(spec, task_state, False, "cancelled", None, "its submitter did not have the submit role")
         if cancel is None or self._ended_before_cancel(view):
             return view
         reason = cancel.reason or RUN_CANCELLED
         return TaskView(spec, task_state, False, "cancelled", None, reason, after_cancel=own_cancel is None)
-
-    def _lacks_authority(self, spec: TaskSpec, authority: Authority) -> bool:
-        """Return whether only a decision keeps the run valid. Voters need no `submit` role, so it starts no task."""
-        if self.submission is None or self.get_decisions(authority).last is None:
-            return False
-        return not authority.had_role(self.submission.header, "submit") and self.get_grant(spec.id, authority) is None
 
     def _ended_before_cancel(self, view: TaskView) -> bool:
         """Return whether a status owes nothing to a cancel. It must then stay, because dependents may have used it."""

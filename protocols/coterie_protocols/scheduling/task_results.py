@@ -113,7 +113,7 @@ def _build_done(claim: ClaimRecord, result: TaskResult, inputs: StartInputs) -> 
 
 
 class PredeterminedResults:
-    """Results that need no execution: those reused by a rerun, and failures of tasks that killed too many daemons."""
+    """Results that need no execution: those reused by a rerun, and those of tasks that must not start."""
 
     def __init__(self, state: State, get_name: Callable[[PeerId], str]) -> None:
         self._state = state
@@ -125,6 +125,9 @@ class PredeterminedResults:
         run = self._state.run(key[0])
         if run is None or run.submission is None:
             return None
+        if not self._state.authority.had_role(run.submission.header, "submit"):
+            # Only a decision keeps the run valid, and voters need no `submit` role.
+            return TaskResult("cancelled", reason="its submitter did not have the submit role")
         if run.submission.op.rerun is not None:
             if self._rerun is None or self._rerun[0] != run.id:
                 self._rerun = (run.id, get_reused_results(run, self._state))

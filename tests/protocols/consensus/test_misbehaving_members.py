@@ -10,6 +10,7 @@ from coterie_protocols.clock.decisions import (
     Decision,
     DecisionValue,
     Ending,
+    Grant,
     Seal,
     SetVoters,
     Slot,
@@ -17,13 +18,14 @@ from coterie_protocols.clock.decisions import (
     compute_task_key,
 )
 from coterie_protocols.clock.event import decode_event_untrusted
-from coterie_protocols.clock.ops import ATTEMPT_MAX, MS_MAX, RULES_V3, Claim, ConcurrencyGroup, Role, RunId, Unknown
+from coterie_protocols.clock.ops import ATTEMPT_MAX, MS_MAX, RULES_V3, ConcurrencyGroup, RunId, Unknown
 from coterie_protocols.clock.transitions import Observe, Transition
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.effects import StartTask
 from coterie_protocols.scheduling import run_decisions
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.task_results import PredeterminedResults
 from coterie_protocols.stimuli import VotersChosen
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from coterie_protocols.sync.votes import Vote, VoteRequest
@@ -86,14 +88,30 @@ def test_a_member_cannot_publish_a_decision_for_a_former_voter() -> None:
     assert get_voters(pen) == (PEERS[1], PEERS[2], PEERS[3])
 
 
-@pytest.mark.parametrize("role", ["observe", "submit"])
-def test_a_demoted_voter_cannot_continue_its_epoch(role: Role) -> None:
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_only_a_removal_keeps_a_voter_from_continuing_its_epoch(is_removed: bool) -> None:
+    """An honest voter does that after a restore, and results have become final on its branch."""
     pen = make_sole_voter()
     pen.write(1, sign_alone(pen, 1, Slot("", 1), 0, VoterChange((PEERS[3],))))
     pen.write(3, sign_alone(pen, 3, Slot("", 2), 1, VoterChange((PEERS[1],))))
-    pen.set_roles(1, 3, role)
+    if is_removed:
+        pen.remove(1, 3)
+    else:
+        pen.set_roles(1, 3, "observe")
     pen.write(3, sign_alone(pen, 3, Slot("", 9), 1, VoterChange((PEERS[3],))))
-    assert get_voters(pen) == (PEERS[1],)
+    assert get_voters(pen) == (PEERS[1 if is_removed else 3],)
+
+
+def test_a_demotion_does_not_change_which_seal_counts() -> None:
+    pen = make_sole_voter()
+    pen.write(1, sign_alone(pen, 1, Slot("", 1), 0, VoterChange((PEERS[3],))))
+    id = run_of(pen.write(2, replace(submit(DEPLOY), rules=RULES_V3, epoch=1)))
+    pen.set_roles(1, 3, "observe")
+    pen.write(3, sign_alone(pen, 3, Slot("", 2), 1, Seal(id, "failure", 1, {})))
+    pen.write(1, SetVoters((PEERS[1],), named=True, forced_position=2_000_000))
+    pen.write(1, sign_alone(pen, 1, Slot("", 2_000_001), 2_000_000, Seal(id, "cancelled", 1, {})))
+    run, state = load_run(pen, id)
+    assert run.get_status(state.authority) == "failure"
 
 
 @pytest.mark.parametrize("position", [2_000_000, 3_000_000])
@@ -142,8 +160,20 @@ def test_a_voter_without_the_submit_role_cannot_start_a_job(kind: str) -> None:
     pen.write(3, sign_alone(pen, 3, Slot(id, 1), 1, value))
     stage = start(pen, 1, slots=2)
     effects = untimed(stage.wait(30.0))
-    assert not stage.written(effects, Claim)
     assert not of(effects, StartTask)
+    run, state = load_run(pen, id)
+    assert run.get_view("t", state.authority).status == "cancelled"
+
+
+def test_a_voter_without_the_submit_role_cannot_start_a_job_by_granting_its_claim() -> None:
+    pen = make_sole_voter()
+    pen.write(1, sign_alone(pen, 1, Slot("", 1), 0, VoterChange((PEERS[3],))))
+    id = run_of(pen.write(3, replace(submit(DEPLOY), rules=RULES_V3, epoch=1)))
+    claimed = pen.write(1, claim(id))
+    pen.write(3, sign_alone(pen, 3, Slot("", 2), 1, Grant(id, "t", claimed.cid, {}, (), 1, 12_000)))
+    result = PredeterminedResults(load_state(pen), str).get((id, "t"))
+    assert result is not None
+    assert result.status == "cancelled"
 
 
 def test_only_the_granted_job_continues_if_a_removal_covers_the_submission() -> None:
@@ -153,8 +183,15 @@ def test_only_the_granted_job_continues_if_a_removal_covers_the_submission() -> 
     history.slot = Slot("", 2)
     history.grant(history.claim(2))
     pen.remove(1, 3, pen.entries[3])
-    run, state = load_run(pen, history.run)
-    assert [run.get_view(task, state.authority).status for task in ("t", "next")] == [None, "cancelled"]
+
+    def get_statuses() -> list[str | None]:
+        run, state = load_run(pen, history.run)
+        return [run.get_view(task, state.authority).status for task in ("t", "next")]
+
+    assert get_statuses() == [None, None], "the same events must have the same meaning as in 0.3.0"
+    started = of(untimed(start(pen, 1, slots=2).wait(8.0)), StartTask)
+    assert history.run not in {task.run for task in started}
+    assert get_statuses()[1] == "cancelled"
 
 
 def test_a_run_that_names_a_future_epoch_is_not_decided_endlessly() -> None:
