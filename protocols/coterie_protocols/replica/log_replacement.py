@@ -217,18 +217,29 @@ class LogReplacement:
     def _omits_known_events(self) -> bool:
         """Return whether the staging clock lacks something that every member retains and that this peer can check."""
         clock, state, _ = self._local
-        horizon, authority = self._clock.horizon, self._state.authority
+        horizon = self._clock.horizon
         runs = filter(None, map(state.get_submitted_run, horizon.retained_runs))
         absent = (clock.header(cid) for run in runs for cid in run.get_events() if not self._clock.has_event(cid))
         missing = (*filter(None, absent), *state.find_notes_missing_from(self._state))
         forks = clock.forks.keys() | self._clock.forks.keys()  # the source may not know this peer's branch
-        known, received = state.sequence, self._state.sequence
         return (
             any(horizon.covers(header) and header.author not in forks for header in missing)
             or not horizon.seqs.keys() <= self._clock.entries.keys()
-            or not set(known.get_epochs(authority)) <= set(received.get_epochs(authority))
-            or known.get_next_position(authority) > received.get_next_position(authority)
+            or self._omits_known_decisions()
         )
+
+    def _omits_known_decisions(self) -> bool:
+        """Return whether the staging clock lacks voters or decisions of the coterie's sequence that it must have."""
+        clock, state, _ = self._local
+        known, received, authority = state.sequence, self._state.sequence, self._state.authority
+        has_epochs = set(known.get_epochs(authority)) <= set(received.get_epochs(authority))
+        if has_epochs and known.get_next_position(authority) <= received.get_next_position(authority):
+            return False
+        if clock.partial_snapshot is None:
+            return True
+        # Events above the horizon may have been lost with the snapshot's sender. If not, a later sync delivers them.
+        absent = (clock.header(cid) for cid in known.get_permanent_events(authority) if not self._clock.has_event(cid))
+        return any(self._clock.horizon.covers(header) for header in absent if header is not None)
 
     def _replay_lost_events(self, reaction: Reaction) -> Mapping[RunId, RunId]:
         """If this peer lost the tail of its log, replay the events that it wrote afterward. Return the new run ids."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from coterie_protocols.clock.decisions import SetVoters
 from coterie_protocols.clock.ops import Cache, Claim, Note, Rerun, Submit
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.effects import (
@@ -23,6 +24,7 @@ from coterie_protocols.replica.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
 from coterie_protocols.stimuli import PeerDisconnected, RetentionUpdated
 from coterie_protocols.sync.messages import ClockChunk, ClockChunkRequest, EventsPruned, JoinRejected, SyncRequest
 from protocols.builders import PLAN, EventBuilder, cancel, claim, done, key, register, run_of, submit
+from protocols.replica.test_pruning import checkpoint
 from protocols.replica_harness import ReplicaHarness, of, sends, untimed
 
 FOUNDER, WORKER, JOINING_PEER = 1, 2, 3
@@ -340,6 +342,32 @@ def test_events_lost_with_the_sender_do_not_block_forever() -> None:
     stage.sync_events(*others.saved.values(), by=WORKER)
     assert others.replica.state.digest() == stage.replica.state.digest()
     assert "mine.yml" in {run.origin.workflow for run in others.replica.state.runs if run.origin}
+
+
+@pytest.mark.parametrize("omits_old_voters", [False, True])
+def test_only_voters_above_the_horizon_can_be_lost_with_the_sender(omits_old_voters: bool) -> None:
+    pen = make_history()
+    old_voters = pen.write(FOUNDER, SetVoters((key(WORKER).peer_id,), named=True, forced_position=2_000_000))
+    pen.write(FOUNDER)
+    op = checkpoint(pen.events)
+    fingerprint = ReplicaHarness(pen, WORKER, settled=False).replica.clock.compute_permanent_fingerprint(op.horizon)
+    pruned_by = pen.write(FOUNDER, replace(op, permanent_fingerprint=fingerprint))
+    worker = ReplicaHarness(pen, WORKER, forgotten_by=[pruned_by])
+    if omits_old_voters:
+        del worker.saved[old_voters.cid]
+    pen.write(FOUNDER)  # neither the worker nor the snapshot has this predecessor of the next event
+    pen.write(FOUNDER, SetVoters((key(FOUNDER).peer_id,), named=True, forced_position=4_000_000))
+    stage, _ = make_peer_with_snapshot(pen)
+    stage.disconnect(FOUNDER)
+    stage.connect(WORKER)
+    effects = transfer_full_clock(stage, worker)
+    assert stage.replica.state.is_partial
+    stage.disconnect(WORKER)
+    stage.wait(COMPLETE_CLOCK_TIMEOUT_S)
+    stage.connect(WORKER)
+    effects += transfer_full_clock(stage, worker)
+    assert stage.replica.state.is_partial == omits_old_voters
+    assert len(of(effects, Disconnect)) == (2 if omits_old_voters else 0)
 
 
 def test_snapshot_of_a_pruned_clock(monkeypatch: pytest.MonkeyPatch) -> None:
