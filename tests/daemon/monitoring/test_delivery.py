@@ -133,6 +133,8 @@ async def test_apprise_text_has_markup_and_mentions_escaped(scheme, key, title):
         ("zulip://bot@zulip/abcdefghijklmnopqrstuvwxyz012345/stream", "[x](http://b.example)"),
         ("zulip://bot@zulip/abcdefghijklmnopqrstuvwxyz012345/stream", "[x]: http://b.example"),
         ("synology://chat.invalid/abcd", "<http://b.example|click>"),
+        ("synology://chat.invalid/abcd", "<http://[fd00::1]:8080/|click>"),
+        ("zulip://bot@zulip/abcdefghijklmnopqrstuvwxyz012345/stream", "http://[fd00::1](http://b.example)"),
         ("hassio://home.invalid/abcd", "<img src=x alt=hello>"),
         ("feishu://abc123", "<at user_id='all'>"),
         ("lark://abcd-1234", "<at user_id='all'>"),
@@ -149,6 +151,19 @@ def test_markup_that_apprise_passes_on_is_escaped(address, markup, monkeypatch):
     payload = str(json.loads(unquote_plus(data.removeprefix("payload="))) if isinstance(data, str) else data)
     assert markup[-5:-2] in payload
     assert markup not in payload.replace("\\'", "'")
+
+
+@pytest.mark.parametrize("url", ["http://[fd00::1]:8080/runs/abcd", "https://[fd00::1]/runs/abcd"])
+@pytest.mark.parametrize("scheme", ["json", "mmost"])
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # from the modules that Apprise imports
+def test_a_link_with_an_ipv6_address_is_not_escaped(scheme, url, monkeypatch):
+    from coterie.monitoring.notifications.apprise_process import send_message  # Apprise is slow to import
+
+    request = Mock(return_value=Mock(status_code=200, content=b"{}"))
+    monkeypatch.setattr("requests.Session.request", request)
+    address = f"{scheme}://chat.invalid/{TOKEN}"
+    assert send_message({"address": address, "title": "failed", "message": url, "is_bad_news": True}) == ""
+    assert url in request.call_args.kwargs["data"]
 
 
 async def test_an_apprise_error_omits_the_url():

@@ -25,6 +25,14 @@ _ACTIVE_MARKUP_START: Final = re.compile(r"@|<(?=\s*[a-z!#])|\](?=\s*[(:])", re.
 
 Unlike a backslash, it is invisible in plain text, so it suits every service.
 """
+_IPV6_URL_START: Final = r"https?://\[[0-9a-fA-F:.]+\](?::[0-9]+)?/"
+"""The final slash ensures that the brackets are not followed by the target of a Markdown link."""
+
+
+def _escape(markup: re.Pattern[str], template: str, text: str) -> str:
+    """Replace each match of `markup` with `template`, except for the brackets around the IPv6 address of a URL."""
+    pattern = re.compile(f"(?P<url>{_IPV6_URL_START})|{markup.pattern}", markup.flags)
+    return pattern.sub(lambda match: match["url"] or match.expand(template), text)
 
 
 def send_message(message: Mapping[str, Any]) -> str:
@@ -35,11 +43,11 @@ def send_message(message: Mapping[str, Any]) -> str:
         return UNSUPPORTED_URL_MESSAGE
     if "overflow=" not in message["address"]:
         service.overflow_mode = apprise.OverflowMode.TRUNCATE
-    title, body = (_ACTIVE_MARKUP_START.sub("\\g<0>\u200b", message[part]) for part in ("title", "message"))
+    title, body = (_escape(_ACTIVE_MARKUP_START, "\\g<0>\u200b", message[part]) for part in ("title", "message"))
     if str(service.service_name) in MARKDOWN_TITLE_SERVICES:
-        title = _MARKDOWN_SYNTAX.sub(r"\\\g<0>", title)
+        title = _escape(_MARKDOWN_SYNTAX, r"\\\g<0>", title)
     if str(service.service_name) in MARKDOWN_SERVICES:
-        body = _MARKDOWN_SYNTAX.sub(r"\\\g<0>", body)
+        body = _escape(_MARKDOWN_SYNTAX, r"\\\g<0>", body)
     sender = apprise.Apprise(asset=asset)
     sender.add(service)
     sent = sender.notify(
