@@ -34,6 +34,8 @@ _DEADLOCK: Final = re.compile(r"(?:\A|: )deadlock: concurrency group ")
 """The start of the reasons in `scheduling/group_rules.py`. A call or a whole run puts the ID of the job in front."""
 _SUPERSEDED: Final = re.compile(r"superseded by .+ in concurrency group ")
 """The start of the reason that `scheduling/group_rules.py` gives a preempted run or job."""
+_OVERTAKEN: Final = "run {run} is newer and has already started "
+"""The start of the reason with which the voters refuse a protected job. A call puts the ID of the job in front."""
 
 Cause = Literal["timeout", "deadlock", "no-machine", "withheld", "artifact-unavailable"]
 RunState = TypeVar("RunState", bound=str)
@@ -53,6 +55,17 @@ def format_fail_fast(failed: str) -> str:
 def format_unmet_need(need: str) -> str:
     """Return the reason of a job without an `if` that was skipped because of the job with the key `need`."""
     return f"needs {need}, which did not succeed"
+
+
+def format_overtaken(run: str, task: str, group: str | None) -> str:
+    """Return the reason of a job that yields to `task` of a newer run. `group` is None if they share only a ref."""
+    place = "for a later state of its ref" if group is None else f"in concurrency group {group}"
+    return f"{_OVERTAKEN.format(run=run)}{task} {place}"
+
+
+def is_overtaken(reason: str) -> bool:
+    """Return whether a job with this reason was refused because a newer run had already started."""
+    return re.search(r"\b" + _OVERTAKEN.format(run=r"\w+"), reason) is not None
 
 
 def classify(status: str | None, reason: str) -> Cause | None:

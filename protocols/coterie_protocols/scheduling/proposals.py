@@ -25,6 +25,7 @@ from coterie_protocols.clock.decisions import (
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, truncate_reason
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.results import format_overtaken
 from coterie_protocols.scheduling.deployment_order import is_later_state, list_ref_groups
 from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
 from coterie_protocols.scheduling.run import Run
@@ -128,8 +129,7 @@ class Proposals:
                 return None  # the positions of their runs may be unknown
             newer = next((item for item in grants if self._supersedes(item, run, group in ref_groups)), None)
             if newer is not None:
-                place = f"in concurrency group {group}" if group in groups else "for a later state of its ref"
-                reason = f"run {newer.run} is newer and has already started {newer.task} {place}"
+                reason = format_overtaken(newer.run, newer.task, group if group in groups else None)
                 return Abort(run.id, task, Ending("cancelled", truncate_reason(reason), get_event_prefix(claim.cid)))
         outcomes = self._collect_outcomes(run, [*ancestors, task])
         lease_ms = min(LEASE_MS_MAX, max(1, round(1000 * scheduler.settings.lease_s)))

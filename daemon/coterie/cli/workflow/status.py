@@ -1,11 +1,9 @@
 """`coterie workflow status`: a run with its jobs, steps and annotations."""
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 from shlex import quote
-from typing import Final
 
 import click
 
@@ -62,10 +60,8 @@ from coterie.formats.documents import (
 )
 from coterie.formats.humanize import format_names
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import EVENT_LOST, classify, is_failed_job, is_withdrawal
+from coterie_protocols.results import EVENT_LOST, classify, is_failed_job, is_overtaken, is_withdrawal
 
-_OVERTAKEN: Final = re.compile(r"\brun \w+ is newer and has already started ")
-"""The reason with which the voters refuse a protected job. A call puts the ID of the job in front."""
 STEPS_SHOWN = 50
 ANNOTATIONS_SHOWN = 20
 LINES_SHOWN = 5
@@ -390,7 +386,7 @@ def should_suggest_rerun(run: RunDocument) -> bool:
 
 def has_yielded(reason: str) -> bool:
     """Return whether a job with this reason was cancelled because its run had become obsolete."""
-    return reason == EVENT_LOST or is_withdrawal(reason) or _OVERTAKEN.search(reason) is not None
+    return reason == EVENT_LOST or is_withdrawal(reason) or is_overtaken(reason)
 
 
 def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
