@@ -146,7 +146,7 @@ class _Selection:
 
 
 def _select_latest(newest: Iterable[IndexEntry], transitions: TransitionQueries) -> list[IndexEntry]:
-    """Return the run that stands for each workflow, those that need attention first."""
+    """Return the latest run of each workflow. Runs that need attention come first."""
     by_workflow = defaultdict[str, list[IndexEntry]](list)
     for entry in newest:
         if not entry.run.invalidation:
