@@ -79,7 +79,8 @@ def execute_local_run(
     labels = LocalLabels(run.request.labels, settings.containers, run.request.as_act)
     probe_cache = ProbeCache(prepared.state_dir / "isolation-trial")
     with lock_work_dir(prepared.state_dir / "local-work") as work:
-        settings = replace(settings, image_dir=prepared.state_dir / "images")
+        # `state_dir` is also the data directory of the user's daemon, whose images have a different size limit.
+        settings = replace(settings, image_dir=work.with_name("images"))
         jobs = JobRunner(work, settings, defer_large_removals=True, probe_cache=probe_cache)
         machine = trio.run(_execute, prepared, run, reporter, jobs, labels, on_warning, debugger)
     status = _compute_status(machine, labels)

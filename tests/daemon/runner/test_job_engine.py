@@ -101,7 +101,7 @@ def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
         assert result.returncode == 0, result.stdout + result.stderr
         markers = ("docker exited with 7.", "Compose exited with 8.", "confined-42")
         assert "cannot save" not in result.stdout
-        assert list(top.glob("state/coterie/images/layers/*/storage/overlay/*/diff/owned"))
+        assert list(top.glob("state/coterie/local-work/images/layers/*/storage/overlay/*/diff/owned"))
         assert [result.stdout.count(marker) for marker in markers] == [2, 2, 2], result.stdout
         assert (
             subprocess.run(["pgrep", "-af", f"(podman|conmon|aardvark).*{name}"], capture_output=True, text=True).stdout
@@ -207,17 +207,29 @@ async def test_an_image_is_pulled_once_and_no_job_can_change_it(
     assert not store.directory.exists()
 
 
-async def test_a_public_image_on_a_loopback_registry_is_pulled_once_for_all_repositories(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_an_image_from_a_loopback_registry_stays_in_its_cache_scope(
+    tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("CONTAINERS_REGISTRIES_CONF")  # plain HTTP must work without a setting
+    harness = make_harness(tmp_path / "runner")
+    for name in ("first", "second"):
+        set_git_metadata(monkeypatch, repository=f"me/{name}")
+        workflow = make_single_job_workflow("- run: env", job=f"container: {registry.push('app', f'-{name}')}")
+        assert (await harness.run(harness.make_task(workflow), TIMEOUT_S)).status == "success", harness.log.text
+    origins = [line for line in harness.log.lines if line.startswith("ORIGIN=")]
+    assert origins == ["ORIGIN=app-first", "ORIGIN=app-second"]
+
+
+async def test_a_public_image_is_pulled_once_for_all_repositories(
+    tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     harness, downloads = make_harness(tmp_path / "runner"), []
-    with serve_registry(tmp_path / "registry") as registry:
-        job = f"container: {registry.push('team/app')}"
-        for repository in ("me/first", "me/second"):
-            set_git_metadata(monkeypatch, repository=repository)
-            result = await harness.run(harness.make_task(make_single_job_workflow("- run: env", job=job)), TIMEOUT_S)
-            assert result.status == "success", harness.log.text
-            downloads.append(registry.count_downloads())
+    registry.push("team/app")
+    workflow = make_single_job_workflow("- run: env", job="container: team/app:1")
+    for repository in ("me/first", "me/second"):
+        set_git_metadata(monkeypatch, repository=repository)
+        assert (await harness.run(harness.make_task(workflow), TIMEOUT_S)).status == "success", harness.log.text
+        downloads.append(registry.count_downloads())
     assert harness.log.lines.count("ORIGIN=team/app") == 2
     assert downloads[0] == downloads[1] > 0
     await (space := ImageSpace(tmp_path / "images")).scan()

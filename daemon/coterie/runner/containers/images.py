@@ -1,14 +1,18 @@
 """Makes the images that a workflow names available to a job's own engine, through the machine's image stores."""
 
 import re
+import socket
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+import trio
+
 from coterie.runner.containers.engine import Engine, EngineFailed
-from coterie.runner.containers.image_names import is_official_image, qualify_image_name
+from coterie.runner.containers.image_names import HUB, is_official_image, qualify_image_name
 from coterie.runner.containers.image_stores import ImageStore, JobImageStores, StoredImage, find_stored_image
 from coterie.runner.containers.pulls import ImagePuller, find_image, validate_image_name
 from coterie.runner.containers.spec import ContainerSpec
@@ -59,7 +63,8 @@ class StoredImages:
         name, stores = spec.image, self.stores
         if stores.shared and is_official_image(name) and not spec.username:
             return (await self._pull(spec, stores.shared)).id
-        if spec.username or self.machine.uses_machine_logins or "@" in name:  # a copy would have another digest
+        is_pinned = "@" in name  # a copy would have another digest
+        if spec.username or self.machine.uses_machine_logins or is_pinned or not await has_public_registry(name):
             return (await self._pull(spec, stores.private)).id
         with ExitStack() as stack:
             await (downloads := stores.get_download_store(name)).open(stack, creates=True)
@@ -95,6 +100,24 @@ class StoredImages:
 
     def _open(self, store: ImageStore) -> Engine:
         return store.build_engine(self.job.client.engine.program)
+
+
+async def has_public_registry(image: str) -> bool:
+    """Return whether the image's registry is known to be on the internet, where it serves all jobs alike.
+
+    A registry on this machine or a private network may be a job's own server, or rely on the network for access
+    control. A job may also listen on another port of the machine's public address.
+    """
+    host, _, port = qualify_image_name(image).partition("/")[0].partition(":")
+    if port not in ("", "443"):
+        return False
+    if host == HUB:  # a machine that uses a proxy or a mirror may be unable to resolve it
+        return True
+    try:
+        results = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):  # the pull reports this, unless a proxy resolves the name
+        return False
+    return all(ip_address(result[4][0]).is_global for result in results)
 
 
 def _is_fresh(image: StoredImage) -> bool:
