@@ -14,14 +14,30 @@ _VARIABLE: Final = re.compile(
     r"|RUN_(?:ID|NUMBER|ATTEMPT)|WORKFLOW_(?:REF|SHA))\b"
 )
 """The default variables that differ between two runs of one workflow."""
+ARGUMENT_GAP: Final = r"""(?:[,\[]\s*+|\\\r?\n|[ \t"'])++"""
+"""The pattern of what separates two arguments, in a shell command or in a list of strings."""
+_GIT_VALUE: Final = r"""(?:(?<=["'])[^"'\n]{1,200}+\S{0,200}+|(?:="[^"\n]{0,200}"|='[^'\n]{0,200}'|\S){1,200}+)"""
+_GIT_OPTION: Final = rf"(?:(?:-[Cc]|--git-dir|--work-tree){ARGUMENT_GAP}|-){_GIT_VALUE}"
+_GIT_COMMANDS: Final = (
+    r"(?:archive|blame|branch|bundle|cat-file|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"
+    r"|merge-base|name-rev|rev-list|show|symbolic-ref|tag|verify-commit|whatchanged)\b",
+    r"rev-parse\b(?! --(?:show-toplevel|git-dir|is-inside-work-tree) *+(?:[)`;&|>\n]|$))",
+    r"status(?: *+(?:[)`>]|\|(?!\|))|[^\n;&|]{0,200}(?:-s?bs?|--branch)\b)",
+    r"[a-z][^\n;&|]{0,200}\b(?:origin|refs)/",
+)
+"""The commands whose results depend on the commit or the ref, and not only on the tree."""
 _OTHER_MENTIONS: Final = {
     ("runner.name",): re.compile(r"RUNNER_NAME\b"),
     ("github.run_id",): re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
     ("github.sha", "github.ref"): re.compile(
-        r"git(?:/HEAD|(?: +-[Cc] +\S{1,200}| +--\S{1,200}| +-[pP]){0,8} +(?:archive|blame|branch|cat-file|describe"
-        r"|for-each-ref|(?:ref|short)?log|merge-base|name-rev|rev-list|rev-parse|show|symbolic-ref|tag))\b"
+        rf"git(?:/(?:(?:FETCH_)?HEAD|logs|(?:packed-)?refs|shallow)\b"
+        rf"|{ARGUMENT_GAP}(?:{_GIT_OPTION}{ARGUMENT_GAP}){{0,8}}+(?:{'|'.join(_GIT_COMMANDS)}))"
     ),
 }
+_ANY_VARIABLE: Final = re.compile(
+    r"GITHUB_(?![A-Z])|(?:^|[;&(`!{]|\b(?:if|then|else|do) )[ \t]{0,80}+(?:print)?env(?: -0)? *+[|>)`]", re.MULTILINE
+)
+"""A computed name, or a command that passes on the whole environment."""
 
 
 def find_expression_paths(expression: Expression) -> Iterator[str]:
@@ -46,6 +62,11 @@ def find_program_paths(text: str) -> set[str]:
     """Return the paths whose values a script or program appears to read from default variables, or from Git."""
     variables = {f"github.{name.lower()}" for name in _VARIABLE.findall(text)}
     return variables | {path for paths, pattern in _OTHER_MENTIONS.items() if pattern.search(text) for path in paths}
+
+
+def find_script_paths(text: str) -> set[str]:
+    """Like `find_program_paths`, for a step's own text. Every bundled action computes names such as `GITHUB_OUTPUT`."""
+    return find_program_paths(text) | ({"github"} if _ANY_VARIABLE.search(text) else set[str]())
 
 
 def resolve_path(contexts: Mapping[str, Json], path: str) -> Json:

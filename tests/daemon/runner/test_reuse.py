@@ -122,6 +122,8 @@ async def test_the_inputs_that_every_job_has(machine: Machine) -> None:
         ("- run: 'false'\n  continue-on-error: true", "tolerated the failure"),
         ("- run: echo $GITHUB_REF", "unknown: github.ref"),
         ("- run: false && docker run alpine || true", "containers"),
+        ("- run: echo ['docker', 'run']", "containers"),
+        ("- run: 'true'\n  env: {COTERIE_REUSE: false}", "it sets COTERIE_REUSE"),
         ("- uses: actions/download-artifact@v4\n  with: {run-id: '7'}", "artifacts of another run"),
     ],
 )
@@ -184,7 +186,8 @@ async def test_without_the_option_a_job_runs_and_names_its_twin(machine: Machine
 @pytest.mark.needs_tool("node")
 async def test_a_moved_tag_and_the_variables_that_javascript_reads(machine: Machine, tmp_path: Path) -> None:
     action = WorkTree.create(tmp_path / "mirrors/acme/action")
-    action.commit({"action.yml": "runs: {using: node16, main: a.js}", "a.js": "process.env.GITHUB_ACTOR"})
+    code = "process.env.GITHUB_ACTOR; (command) => process.env[`GITHUB_${command}`]"  # as in @actions/core
+    action.commit({"action.yml": "runs: {using: node16, main: a.js}", "a.js": code})
     settings = replace(SETTINGS, actions=ActionSources(mirrors=tmp_path / "mirrors"))
     await machine.provide(inputs := replace(build("- uses: acme/action@main"), settings=settings))
     assert await machine.explain(inputs.merged()) == "reused"
@@ -247,6 +250,46 @@ async def test_a_lookup_that_would_find_another_cache(machine: Machine) -> None:
 async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, command: str) -> None:
     await machine.provide(inputs := build(f"- run: {command} || true"))
     assert (await machine.explain(inputs.with_git(ref=MAIN))).endswith("unknown: github.ref")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "git \\\n  log -1",
+        'run(["git", "-C", root, "describe"])',
+        "exec('git', [\n  'rev-parse', 'HEAD'])",
+        'git -c user.name="A B" --git-dir .git log',
+        "git rev-parse --show-toplevel HEAD",
+        "git status -sb",
+        "git status --porcelain --branch",
+        "git status | grep main",
+        'text="$(git status)"',
+        "git diff --quiet origin/main",
+        "git format-patch -1",
+        "ls .git/refs/heads",
+        "env | grep main",
+        "true; printenv > build-info",
+        "name=GITHUB_$suffix",
+    ],
+)
+def test_other_ways_to_read_the_ref(script: str) -> None:
+    (trace := JobTrace(is_enabled=True)).record_program([script])
+    assert trace.paths & {"github", "github.ref"}
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'cd "$(git rev-parse --show-toplevel)"',
+        "git status --porcelain | wc -l; git status || true; git diff --exit-code",
+        "apt-get install git\nlog done",
+        "env A=1 make | tee log; go env | sort; cat .env >> $GITHUB_ENV",
+        pytest.param("git " + '-c "--a" ' * 1000 + " " * 100_000, id="long"),
+    ],
+)
+def test_scripts_that_depend_only_on_the_tree(script: str) -> None:
+    (trace := JobTrace(is_enabled=True)).record_program([script])
+    assert not trace.paths
 
 
 def test_the_called_jobs_of_a_workflow_that_opts_out_always_run(machine: Machine) -> None:

@@ -12,7 +12,12 @@ import trio
 
 from coterie.sandbox.untrusted_files import read_guarded
 from coterie_protocols.clock.job_files import Artifact, Cache
-from coterie_protocols.workflow.context_paths import find_expression_paths, find_program_paths
+from coterie_protocols.workflow.context_paths import (
+    ARGUMENT_GAP,
+    find_expression_paths,
+    find_program_paths,
+    find_script_paths,
+)
 from coterie_protocols.workflow.expressions import Expression
 from coterie_protocols.workflow.model import Json
 
@@ -20,7 +25,7 @@ ARTIFACTS: Final = "artifacts"
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
 LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
-_ENGINE_COMMAND: Final = re.compile(r"(?<![\w./-])(?:docker|podman)(?:-compose)? +[a-z-]")
+_ENGINE_COMMAND: Final = re.compile(rf"(?<![\w./-])(?:docker|podman)(?:-compose)?{ARGUMENT_GAP}[a-z-]")
 _CHECKOUT: Final = "actions/checkout"
 
 
@@ -81,7 +86,7 @@ class JobTrace:
         """Record the start of a script, or of an action with these inputs."""
         self._has_run_program = True
         for text in texts if self.is_enabled else ():
-            self.paths |= find_program_paths(text)
+            self.paths |= find_script_paths(text)
             if _ENGINE_COMMAND.search(text):
                 self.block(UNKNOWN_IMAGES)
 

@@ -37,7 +37,7 @@ def find_job_obstacle(request: JobRequest, workflow: WorkflowInstance, default: 
     """Return why a job neither provides nor takes a result. `default` has its repository's default permissions."""
     job, config = request.job, request.config
     envs = ({**level.submission.plan.env, **own.env} for level, own in _iter_levels(workflow, job))
-    if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in envs):
+    if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in (*envs, *(step.env for step in job.steps))):
         return f"it sets {OPT_OUT_VARIABLE}"
     is_given_secret = any(config.masker.reveals_secret(str(value)) for value in config.submission.inputs.values())
     is_protected = config.task.fencing_token is not None
