@@ -243,6 +243,35 @@ def test_timeline_compresses_idle_time_and_marks_the_critical_path(results: list
     assert 2 <= chart["ticks"] <= 14
 
 
+REUSED_RUN = {
+    "run": "merge",
+    "submitted_at": "2026-11-21T20:00:00Z",
+    "ended_at": "2026-11-21T20:01:00Z",
+    "jobs": [
+        {**make_finished_job("test", "21T08:00:00", "21T08:01:00"), "reused_from": "original", "approvers": []},
+        make_finished_job("deploy", "21T20:00:00", "21T20:01:00", "test"),
+    ],
+}
+REUSED_TIMELINE = register_script("run/timescale.js", CHART, REUSED_RUN)
+REUSED_LINKS = register_script(
+    "run/job.js",
+    """
+    const listLinks = (node) => node?.type === "a" ? [node.props.href]
+        : [node?.props?.children ?? []].flat(Infinity).flatMap(listLinks);
+    return it.JobPage({ run: argument, job: argument.jobs[0], steps: new Map() }).flatMap(listLinks);
+    """,
+    REUSED_RUN,
+)
+
+
+def test_timeline_does_not_start_at_the_original_of_a_reused_job(results: list[Any]) -> None:
+    assert sorted(results[REUSED_TIMELINE]["places"]) == [["deploy", True, 0, 1], ["test", True, 0, 0]]
+
+
+def test_the_page_of_a_reused_job_links_to_the_original(results: list[Any]) -> None:
+    assert any("/runs/original" in link for link in results[REUSED_LINKS])
+
+
 QUEUED = register_script(
     "run/timescale.js",
     CHART,

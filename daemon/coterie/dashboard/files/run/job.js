@@ -25,6 +25,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
             <${Duration} from=${job.started_at} to=${job.ended_at} />${job.peer ? html` on <${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />` : null}
           </span>`
         : null}
+      ${job.reused_from ? html`<span class="quiet-text">reused from <a href=${buildJobPath(job.reused_from, job.id)}>an identical job</a></span>` : null}
       <${Usage} records=${records} />
       <${RerunButton} run=${run} row=${row} job=${job} />
     </div>

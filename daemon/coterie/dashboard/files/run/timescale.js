@@ -35,7 +35,8 @@ function buildRows(run, nowMs) {
   for (const job of run.jobs) {
     if (job.kept_from || !(job.started_at || job.status === "queued")) continue;
     const last = findLastFinished(getDependencies(job).filter((other) => other.ended_at && !other.kept_from));
-    const readyMs = Date.parse(last?.ended_at ?? run.submitted_at);
+    // A reused job has the times of its original, which can precede the run.
+    const readyMs = Date.parse(!last || last.reused_from ? run.submitted_at : last.ended_at);
     const startedMs = job.started_at ? Math.max(Date.parse(job.started_at), readyMs) : nowMs;
     const endedMs = Math.max(startedMs, job.ended_at ? Date.parse(job.ended_at) : nowMs);
     rows.set(job, { job, last, readyMs, startedMs, endedMs, hasStarted: job.started_at !== null, isCritical: false });
