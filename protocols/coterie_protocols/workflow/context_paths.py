@@ -16,7 +16,7 @@ _VARIABLE: Final = re.compile(
 """The default variables that differ between two runs of one workflow."""
 ARGUMENT_GAP: Final = r"""(?:[,\[]\s*+|\\\r?\n|[ \t"'])++"""
 """The pattern of what separates two arguments, in a shell command or in a list of strings."""
-_GIT_VALUE: Final = r"""(?:(?<=["'])[^"'\n]{1,200}+\S{0,200}+|(?:="[^"\n]{0,200}"|='[^'\n]{0,200}'|\S){1,200}+)"""
+_GIT_VALUE: Final = r"""(?:(?<=["'])[^"'\n]{1,200})?+(?:="[^"\n]{0,200}"|='[^'\n]{0,200}'|(?!["'],)\S){0,200}+"""
 _GIT_OPTION: Final = rf"(?:(?:-[Cc]|--git-dir|--work-tree){ARGUMENT_GAP}|-){_GIT_VALUE}"
 _GIT_COMMANDS: Final = (
     r"(?:archive|blame|branch|bundle|cat-file|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"

@@ -260,6 +260,8 @@ async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, c
         "exec('git', [\n  'rev-parse', 'HEAD'])",
         'git -c user.name="A B" --git-dir .git log',
         "git rev-parse --show-toplevel HEAD",
+        '["git","--no-pager","-C",".","log"]',
+        'git -C "$(dirname "$0")" log',
         "git status -sb",
         "git status --porcelain --branch",
         "git status | grep main",
