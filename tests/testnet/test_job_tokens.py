@@ -229,6 +229,9 @@ async def test_a_jobs_commit_closes_only_the_issues_of_its_repository(tmp_path, 
             script = f"git commit -q --allow-empty -m '{message}' && git commit -q --allow-empty -m next"
             pushed = await job.run_in_checkout(f"{script} && git push origin HEAD:{ref}")
             assert "issues of acme/tracker" in pushed.stdout
+        commit = "git -c i18n.commitEncoding=IBM037 commit -q --allow-empty -m 'Fixes acme/tracker#1'"
+        pushed = await job.run_in_checkout(f"{commit} && git push origin main")  # Gitea ignores the encoding
+        assert "issues of acme/tracker" in pushed.stdout
         file = {"content": "eAo=", "message": "Reopens acme/tracker#1"}
         assert (await job.call_api("POST", "/repos/acme/widget/contents/a", file)).status_code == 403
         signer = {"name": "x fixes acme/tracker#1 y", "email": "x@example.org"}

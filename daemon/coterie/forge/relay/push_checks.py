@@ -105,9 +105,15 @@ class Quarantine:
         return {kind for kind, is_present in kinds.items() if is_present}
 
     async def read_new_messages(self, update: RefUpdate, is_default_branch: bool) -> str:
-        """Return the messages of the commits that a peeled update adds to the repository, or to its default branch."""
+        """Return the messages of the commits that a peeled update adds to the repository, or to its default branch.
+
+        Git converts a message from the encoding that its commit declares, even with `--encoding=none`, but Gitea reads
+        the bytes. The result therefore has both the converted messages and the raw commits.
+        """
         known = filter(None, [update.old]) if is_default_branch else ("--branches", "--tags")
-        return await self.run_git("rev-list", "--encoding=none", "--format=%B", update.new, "--not", *known)
+        walk = (update.new, "--not", *known)
+        raw = await self.run_git("cat-file", "--batch", stdin=await self.run_git("rev-list", *walk))
+        return raw + await self.run_git("rev-list", "--encoding=none", "--format=%B", *walk)
 
     async def changes_workflows(self, update: RefUpdate, is_default_branch: bool) -> bool:
         """Return whether a peeled update introduces a version of the workflow files that no person has pushed.
