@@ -15,6 +15,7 @@ from coterie.forge.hosts import parse_host
 from coterie.forge.relay.closing_keywords import reject_foreign_closing
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.imitation import reject_reserved_comment
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.monitoring.notifications.pull_request_comments import MARKER
@@ -203,6 +204,45 @@ async def test_a_commit_may_close_an_issue_on_github_that_the_credential_cannot_
     with pytest.raises(RelayError, match="other/lib") if is_denied else nullcontext():
         await reject_foreign_closing(api, "acme/app", "Sync\n\nFixes other/lib#1. See third/lib#2. Fixes #3.")
     api.get.assert_awaited_once_with("/repos/other/lib")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name", "is_protected"),
+    [
+        ("{v*}", "v1", True),
+        ("{v{1,2}}", "v2", True),
+        ("{a,{b}}", "b", True),
+        ("{v[,1]}", "v1", True),
+        (r"\{v\}", "{v}", True),
+        ("{v*}", "w1", False),
+        ("{v[!0-9]}", "v1", False),
+        ("{v?.x}", "v1-x", False),
+        ("{v},}", "v,}", True),
+    ],
+)
+async def test_braces_in_a_rule_of_gitea_need_no_comma(pattern, name, is_protected):
+    def respond(request):
+        status = 404 if "/branches/" in request.url.path else 200
+        rules = [{"rule_name": pattern, "name_pattern": pattern}]
+        return httpx.Response(status, stream=httpx.ByteStream(json.dumps(rules).encode()))
+
+    async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
+        api = GitHubApi(replace(HOST, kind="gitea"), None, http)
+        assert await is_tag_protected(api, "acme/app", RefUpdate(f"refs/tags/{name}", "", "a" * 40)) == is_protected
+        assert await is_branch_protected(api, "acme/app", name) == is_protected
+
+
+@pytest.mark.parametrize("pattern", [r"/^v\S+$/", r"/^v\W/", r"/^v\b/", r"/^v\pL/"])
+async def test_a_tag_rule_of_gitea_has_the_character_classes_of_go(pattern):
+    api = Mock(host=replace(HOST, kind="gitea"), list_all=AsyncMock(return_value=[pattern]))
+    assert await is_tag_protected(api, "acme/app", RefUpdate("refs/tags/v\u00e9\u00a01", "", "a" * 40))
+
+
+@pytest.mark.parametrize("prefix", ["Coterie&#58;", "&#x43;oterie&colon;", "Cote[](x)rie:", "[Coterie][x]:"])
+def test_markdown_cannot_disguise_the_heading_of_coteries_comment(prefix):
+    with pytest.raises(RelayError, match="look like Coterie's"):
+        reject_reserved_comment(f"**{prefix} jobs failed**")
+    reject_reserved_comment(f"{prefix} coverage &#{'9' * 5000};")
 
 
 async def test_a_rate_limit_does_not_count_as_hidden_rules():

@@ -3,6 +3,7 @@
 A job writes with the same account as Coterie, so only the text distinguishes them.
 """
 
+import html
 import re
 import unicodedata
 from typing import Final
@@ -21,6 +22,9 @@ _NAME_PREFIX: Final = "coterie:"
 _HEADING: Final = re.compile("coterie:(?:jobsfailed|nojob)")
 """The skeleton of the first line of a pull request comment."""
 _MARKUP: Final = re.compile(r"<[^<>]*>")
+_LINK_TARGET: Final = re.compile(r"\](?:\([^()]*\)|\[[^\[\]]*\])")
+_ENTITY: Final = re.compile(r"&#?\w{1,32};?")
+"""The length is limited because `html.unescape` raises ValueError for a very long number."""
 _IGNORED: Final = regex.compile(r"[\p{Default_Ignorable_Code_Point}]|[^\p{L}\p{N}:]")
 _INVISIBLE: Final = regex.compile(r"(?![ \t])[\p{C}\p{Default_Ignorable_Code_Point}]")
 _LOOKALIKES: Final = str.maketrans(
@@ -40,7 +44,9 @@ def reject_reserved_comment(body: str) -> None:
     """Raise RelayError if a comment or review has Coterie's marker or heading, or is a command."""
     if parse_command(body) or parse_command(_INVISIBLE.sub("", body)):  # a forge may drop such characters
         raise RelayError("the job's token cannot write `/coterie` commands, which would act as the token's owner")
-    if MARKER_PREFIX in body or _HEADING.search(_build_skeleton(_MARKUP.sub("", body))):
+    text = _ENTITY.sub(lambda match: html.unescape(match[0]), _MARKUP.sub("", body))
+    readings = (text, _LINK_TARGET.sub("", text))  # what resembles a link's target may also be displayed
+    if MARKER_PREFIX in body or any(_HEADING.search(_build_skeleton(reading)) for reading in readings):
         raise RelayError(RESERVED_COMMENT)
 
 
