@@ -146,6 +146,11 @@ async def test_checks_out_another_repository(harness: CheckoutHarness) -> None:
     )
 
 
+async def test_a_line_separator_in_another_branch_does_not_break_a_checkout(harness: CheckoutHarness) -> None:
+    run_git(harness.remote, "branch", "dependabot/\N{LINE SEPARATOR}/refs/heads/other", "main")
+    await harness.assert_succeeds("- {uses: actions/checkout@v5, with: {ref: other}}\n- run: test $(cat file) = 2")
+
+
 async def test_reports_an_unknown_ref(harness: CheckoutHarness) -> None:
     result = await harness.run("- uses: actions/checkout@v5\n  with: {ref: missing}")
     assert "A branch or tag with the name 'missing' could not be found" in result.reason
