@@ -14,9 +14,10 @@ _VARIABLE: Final = re.compile(
     r"|RUN_(?:ID|NUMBER|ATTEMPT)|WORKFLOW_(?:REF|SHA))\b"
 )
 """The default variables that differ between two runs of one workflow."""
-ARGUMENT_GAP: Final = r"""(?:[,\[]\s*+|\\\r?\n|[ \t"'])++"""
+# These use atomic groups, because possessive quantifiers on groups match wrongly in early releases of Python 3.11.
+ARGUMENT_GAP: Final = r"""(?>(?:[,\[]\s*+|\\\r?\n|[ \t"'])+)"""
 """The pattern of what separates two arguments, in a shell command or in a list of strings."""
-_GIT_VALUE: Final = r"""(?:(?<=["'])[^"'\n]{1,200})?+(?:="[^"\n]{0,200}"|='[^'\n]{0,200}'|(?!["'],)\S){0,200}+"""
+_GIT_VALUE: Final = r"""(?>(?:(?<=["'])[^"'\n]{1,200})?(?:="[^"\n]{0,200}"|='[^'\n]{0,200}'|(?!["'],)\S){0,200})"""
 _GIT_OPTION: Final = rf"(?:(?:-[Cc]|--git-dir|--work-tree){ARGUMENT_GAP}|-){_GIT_VALUE}"
 _GIT_COMMANDS: Final = (
     r"(?:archive|blame|branch|bundle|cat-file|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"
@@ -31,7 +32,7 @@ _OTHER_MENTIONS: Final = {
     ("github.run_id",): re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
     ("github.sha", "github.ref"): re.compile(
         rf"git(?:/(?:(?:FETCH_)?HEAD|logs|(?:packed-)?refs|shallow)\b"
-        rf"|{ARGUMENT_GAP}(?:{_GIT_OPTION}{ARGUMENT_GAP}){{0,8}}+(?:{'|'.join(_GIT_COMMANDS)}))"
+        rf"|{ARGUMENT_GAP}(?>(?:{_GIT_OPTION}{ARGUMENT_GAP}){{0,8}})(?:{'|'.join(_GIT_COMMANDS)}))"
     ),
 }
 _ANY_VARIABLE: Final = re.compile(
