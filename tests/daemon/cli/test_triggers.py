@@ -172,6 +172,12 @@ def test_comment_commands_change_only_on_request(cli: Cli, triggers: FakeTrigger
         assert triggers.comment_commands is expected
 
 
+def test_a_problem_names_its_repository_once(cli: Cli, triggers: FakeTriggers) -> None:
+    cli("repository", "watch", "/srv/hub.git", "--name", "acme/hub")
+    triggers.directories["/srv/hub.git"] = replace(triggers.directories["/srv/hub.git"], problem="acme/hub: not found")
+    assert cli("repository", "list").out.splitlines()[-1] == "acme/hub: not found"
+
+
 def test_watches_and_unwatches_a_git_directory(cli: Cli, triggers: FakeTriggers) -> None:
     result = cli("repository", "watch", "/srv/hub.git", "--branch", "main", "--branch", "v*", "--name", "acme/hub")
     assert (result.code, result.out) == (0, "acme/hub\n")

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie.client.calls.client import Client
 from coterie.cluster.members.voters import VotersView, VoterView
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
@@ -50,3 +51,14 @@ def test_only_a_forced_change_needs_confirmation(cli: Cli, membership: FakeMembe
     assert "--yes" in cli("voters", "reset", "--force").err
     assert cli("voters", "reset", "--force", "--yes").code == 0
     assert membership.calls == [("voters", ("desk", "laptop"), False), ("voters", (), True)]
+
+
+def test_recovery_does_not_ask_to_start_a_voter_that_was_removed(
+    cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = {"name": "desk", "peer": PEER, "roles": ["admin", "work"], "state": "self"}
+    monkeypatch.setattr(Client, "members", lambda _: {"members": [member]})
+    membership.voters = VotersView((VoterView("attic", "attic", reachable=False),), has_quorum=False, named=False)
+    output = cli("recovery", "status").out
+    assert "Start the other members" not in output
+    assert "replaced automatically" in output

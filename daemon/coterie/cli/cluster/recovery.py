@@ -87,7 +87,11 @@ def status(socket: Path | None, as_json: bool) -> None:
                 flatten_line(f"If results stay provisional, run on {voters[0]['name']}: coterie recovery status")
             )
         return
-    print_text("Start the other members if you can. If none will return, choose one of these procedures.")
+    if offline or status.get("lacks_history"):
+        print_text("Start the other members if you can. If none will return, choose one of these procedures.")
+    else:
+        print_text("All members are online. A voter that was removed is normally replaced automatically, in seconds.")
+        print_text("If this message persists, choose one of these procedures.")
     print_text("Then run this command again, because one procedure may not be enough if several members are lost.")
     _print_procedures(procedures)
 

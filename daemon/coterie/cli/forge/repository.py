@@ -240,8 +240,9 @@ def list_(socket: Path | None, as_json: bool, registered: bool) -> None:
     headings = ["repository", "default branch", "branches", "mode", "polled by", "last polled", "directory"]
     print_table(headings, [_format_row(item) for item in document["repositories"]])
     for item in document["repositories"]:
+        prefix = f"{item['repository']}: "
         for warning in _list_warnings(item):
-            print_text(f"{item['repository']}: {colorize(warning, 'red')}")
+            print_text(prefix + colorize(warning.removeprefix(prefix), "red"))
 
 
 def _format_row(document: RepositoryDocument) -> list[str]:
