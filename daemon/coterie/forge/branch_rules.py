@@ -9,15 +9,12 @@ from math import inf
 from typing import Any, Final, Literal
 from urllib.parse import quote
 
-from wcmatch import fnmatch
-
 from coterie.forge.api import GitHubApi
+from coterie.forge.gitea_patterns import matches_glob
 from coterie.forge.responses import ApiError, is_denied
 
 ACTIONS_APP: Final = "github-actions"
 """The slug of the App that provides the checks of GitHub Actions. Its ID differs between servers."""
-GITEA_GLOB_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
-"""Gitea's rules are glob patterns that can contain {a,b}."""
 
 Source = Literal["any", "actions", "own", "other"]
 """Who may provide a check: anyone, GitHub Actions, the coterie's App or another App."""
@@ -47,7 +44,7 @@ class RequiredCheck:
     def matches(self, context: str) -> bool:
         if not self.is_pattern:
             return context == self.name
-        return context == self.name or fnmatch.fnmatch(context, self.name, flags=GITEA_GLOB_FLAGS)
+        return context == self.name or matches_glob(context, self.name)
 
 
 def is_required(context: str, rules: Sequence[RequiredCheck] | None) -> bool:

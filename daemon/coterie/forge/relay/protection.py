@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
-import regex
 from wcmatch import glob
 
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.gitea_patterns import matches_glob, matches_tag_pattern
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.repositories.forge_queries import list_pull_requests
 from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
@@ -18,9 +18,7 @@ from coterie.forge.responses import ApiError, RateLimited
 
 T = TypeVar("T")
 
-MATCH_S_MAX: Final = 1.0
 TIMELINE_PAGES_MAX: Final = 40
-_GLOB_TOKEN: Final = regex.compile(r"\[(?P<negation>[!^]?)(?P<members>(?:\\.|[^\]\\])+)\]|\*+|\\?.")
 _AUTO_MERGE_STATES: Final = {"pull_scheduled_merge": True, "pull_cancel_scheduled_merge": False}
 _PARTIAL_RULES: Final = ("creation", "deletion", "non_fast_forward", "required_linear_history", "copilot_code_review")
 """The rules of GitHub's rulesets that allow an ordinary commit. A rule that is not known here blocks every update."""
@@ -45,14 +43,14 @@ async def is_branch_protected(api: GitHubApi, full_name: str, branch: str, kinds
         return "creation" in await _list_values(api, full_name, f"rules/branches/{quote(branch)}", "type")
     patterns = await _list_values(api, full_name, "branch_protections", "rule_name")
     # Gitea ignores the case of a rule that has no wildcards.
-    return any(rule.lower() == branch.lower() or _may_match(branch, _translate_glob(rule)) for rule in patterns)
+    return any(rule.lower() == branch.lower() or matches_glob(branch, rule) for rule in patterns)
 
 
 async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) -> bool:
     """Return whether a rule restricts this creation, move or deletion of a tag. Raise ApiError on failure."""
     if api.host.kind != "github":
         patterns = await _list_values(api, full_name, "tag_protections", "name_pattern")
-        return any(_matches_gitea_pattern(update.ref.removeprefix("refs/tags/"), pattern) for pattern in patterns)
+        return any(matches_tag_pattern(update.ref.removeprefix("refs/tags/"), pattern) for pattern in patterns)
     restrictions = ("creation",) if not update.old else ("update", "non_fast_forward") if update.new else ("deletion",)
     for id_ in await _list_values(api, full_name, "rulesets", "id", {"targets": "tag"}):
         with (await api.get(f"/repos/{full_name}/rulesets/{quote(id_)}")).read() as ruleset:
@@ -116,36 +114,6 @@ async def fetch_optional(
             if error.status not in absent or isinstance(error, RateLimited):
                 raise
     return None
-
-
-def _matches_gitea_pattern(tag: str, pattern: str) -> bool:
-    """Match a glob pattern or a /regular expression/."""
-    is_expression = len(pattern) >= 2 and pattern.startswith("/") and pattern.endswith("/")
-    return _may_match(tag, pattern[1:-1] if is_expression else _translate_glob(pattern))
-
-
-def _translate_glob(pattern: str) -> str:
-    """Return the regular expression for one of Gitea's patterns. Unlike in a shell, braces need no comma."""
-    expression, depth = "", 0
-    for match in _GLOB_TOKEN.finditer(pattern):
-        token = match[0]
-        if match["members"]:
-            expression += f"[{'^' if match['negation'] else ''}{match['members']}]"
-        elif token == "{" or (depth and token in (",", "}")):
-            expression += {"{": "(?:", ",": "|", "}": ")"}[token]
-            depth += (token == "{") - (token == "}")
-        else:
-            expression += {"*": ".*", "?": "."}.get(token[0]) or regex.escape(token[-1])
-    return f"^{expression}{')' * depth}$"
-
-
-def _may_match(name: str, expression: str) -> bool:
-    """An expression that cannot be evaluated protects every name."""
-    try:
-        # In Go, classes such as \s and \w cover only ASCII, but \pL covers Unicode.
-        return any(regex.search(expression, name, flags, timeout=MATCH_S_MAX) for flags in (regex.ASCII, regex.UNICODE))
-    except (regex.error, TimeoutError):
-        return True
 
 
 def _covers_tag(ruleset: Mapping[str, Any], ref: str) -> bool:
