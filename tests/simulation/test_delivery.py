@@ -339,6 +339,18 @@ def test_commands_recognize_a_deployment_that_has_yielded() -> None:
     simulate(scene, "staging", members=_IDLE_FOUNDER)
 
 
+@pytest.mark.parametrize("workflows", [("staging",), ("ci", "follower")])
+def test_an_overtaken_run_names_the_run_that_deployed(workflows: tuple[str, ...]) -> None:
+    async def scene(world: World) -> None:
+        await _overtake_a_build(world)
+        runs = world.swarm.machines["founder"].replica.runs
+        found = {runs.get_status(run): run for run in runs.all if "deploy" in run.specs}
+        assert runs.find_overtaking_run(found["cancelled"], ["deploy"]) == found["success"].id
+        assert runs.find_overtaking_run(found["success"], ["deploy"]) is None
+
+    simulate(scene, *workflows, members=_IDLE_FOUNDER)
+
+
 def test_a_deployment_that_was_suspended_before_its_start_yields_to_a_later_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -147,7 +147,9 @@ def rerun(
     failed = not job and not everything and run_document["placement"] == "job"
     request: dict[str, object] = {"failed": failed, "job": job or None, "secrets": {}, **build_pause_field(debug, None)}
     new_run = client.rerun(run_document["run"], request)
-    return f"{format_run_line(new_run)}\nnext: {format_call('wait_for_run', run=shorten_run_id(new_run['run']))}"
+    warnings = [line for warning in new_run.get("warnings", ()) for line in quote_text(f"warning: {warning}")]
+    wait = format_call("wait_for_run", run=shorten_run_id(new_run["run"]))
+    return "\n".join((format_run_line(new_run), *warnings, f"next: {wait}"))
 
 
 def cancel_run(run: RunArgument, reason: str = "") -> str:

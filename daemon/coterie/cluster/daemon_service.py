@@ -22,7 +22,7 @@ from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.copies import wait_for_copy
 from coterie.cluster.runs.logs import RunLogs
 from coterie.cluster.runs.missing_blobs import MissingBlobErrors
-from coterie.cluster.runs.reruns import RerunPlanner, list_reused_blobs
+from coterie.cluster.runs.reruns import RerunPlanner, list_reused_blobs, list_rollback_warnings
 from coterie.cluster.runs.steps import fetch_run_steps, strip_summaries
 from coterie.cluster.runs.submission import Submitter, require_capacity
 from coterie.cluster.secrets.value_store import ValueStores
@@ -277,7 +277,8 @@ class DaemonService:
     def _build_view(self, run: Run) -> RunView:
         op = run.submission.op if run.submission else None
         trigger = read_trigger(self.blobs, op.plan, op.event) if op else None
-        return build_run_view(self._replica, run, self.peer.steps, trio.current_time(), trigger)
+        view = build_run_view(self._replica, run, self.peer.steps, trio.current_time(), trigger)
+        return replace(view, overtaken_by=self._replica.runs.find_overtaking_run(run, run.specs))
 
     def _find_run(self, prefix: str) -> Run:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:
@@ -322,13 +323,16 @@ class DaemonService:
         self._require_submitter()
         if is_for_workers(self._find_run(prefix)):
             raise UserError("a worker task cannot be rerun", "submit a new task: coterie task submit --help")
-        submit = await self.rerun_planner.build_op(self._find_run(prefix), request)
+        run = self._find_run(prefix)
+        submit = await self.rerun_planner.build_op(run, request)
+        warnings = list_rollback_warnings(run, submit, self._replica.runs)
         require_capacity(submit, self._replica)
         new_run = self._find_run(await self.peer.submit(submit))
         self.blob_fetcher.prefetch(
             list_reused_blobs(new_run, self._replica.runs), ()
         )  # Keep local copies, as for every run submitted here.
-        return self._build_view(new_run)
+        view = self._build_view(new_run)
+        return replace(view, warnings=(*view.warnings, *warnings))
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
         """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""

@@ -173,6 +173,8 @@ class RunView:
     person: PersonView | None = None
     """The person who dispatched or reran it."""
     cancelled_by_person: PersonView | None = None
+    overtaken_by: str | None = None
+    """A newer run that has started a protected job in the same group or environment. Null in lists."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:

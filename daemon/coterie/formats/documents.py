@@ -386,6 +386,7 @@ class PendingDeploymentDocument(TypedDict):
     is_complete: NotRequired[bool]
     is_rollback: NotRequired[bool]
     compare_url: NotRequired[str]
+    overtaken_by: NotRequired[str | None]
 
 
 class PendingDeploymentsDocument(TypedDict):
@@ -436,6 +437,7 @@ class BreakageDocument(TypedDict):
     commits: list[CommitDocument]
     is_complete: bool
     compare_url: str
+    next_success: NotRequired[str | None]
 
 
 class RunRowDocument(TypedDict):
@@ -472,6 +474,7 @@ class RunRowDocument(TypedDict):
     person: NotRequired[str]
     inputs: NotRequired[dict[str, str] | None]
     breakage: NotRequired[BreakageDocument | None]
+    overtaken_reason: NotRequired[str]
     cancelled_by: NotRequired[str]
     cancelled_at: NotRequired[str | None]
     shown_jobs: NotRequired[dict[str, int] | None]
@@ -805,6 +808,7 @@ class RunDocument(TypedDict):
     is_shadow: NotRequired[bool]
     person: NotRequired[PersonDocument | None]
     cancelled_by_person: NotRequired[PersonDocument | None]
+    overtaken_by: NotRequired[str | None]
     schema: Literal["coterie.run/1"]
 
 

@@ -3,7 +3,7 @@
 A proposer knows all earlier decisions of its sequence, so each value is consistent with them.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
@@ -23,14 +23,17 @@ from coterie_protocols.clock.decisions import (
     get_event_prefix,
 )
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, truncate_reason
+from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import format_overtaken
 from coterie_protocols.scheduling.deployment_order import is_later_state, list_ref_groups
 from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
 from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
 from coterie_protocols.scheduling.task_inputs import find_stale_results, iterate_with_placeholders
 
@@ -116,9 +119,7 @@ class Proposals:
         assert run.submission is not None, "only submitted runs have tasks"
         submit = run.submission.op
         enclosing = run.get_enclosing_groups(view.spec)
-        named = [*enclosing, *([view.spec.group.name] if view.spec.group else [])]
-        groups = tuple(dict.fromkeys(named)) if run.sequence == COTERIE_SEQUENCE else ()
-        ref_groups = list_ref_groups(run, view.spec, groups, authority) if run.sequence == COTERIE_SEQUENCE else ()
+        groups, ref_groups = _list_groups(run, view.spec, authority)
         for group in (*groups, *ref_groups):
             grants = [grant for _, grant in scheduler.state.find_current_grants(group)]
             # The group of a workflow excludes other runs, but not the workflow's own jobs.
@@ -127,7 +128,9 @@ class Proposals:
                 return None
             if group in ref_groups and scheduler.state.is_partial and grants:
                 return None  # the positions of their runs may be unknown
-            newer = next((item for item in grants if self._supersedes(item, run, group in ref_groups)), None)
+            newer = next(
+                (item for item in grants if _supersedes(scheduler.state, item, run, group in ref_groups)), None
+            )
             if newer is not None:
                 reason = format_overtaken(newer.run, newer.task, group if group in groups else None)
                 return Abort(run.id, task, Ending("cancelled", truncate_reason(reason), get_event_prefix(claim.cid)))
@@ -145,16 +148,6 @@ class Proposals:
                 seen.update(added)
                 tasks += added
         return tasks
-
-    def _supersedes(self, grant: Grant, run: Run, is_ref_group: bool) -> bool:
-        """Compare two runs by the states of their ref, and otherwise by their times of submission."""
-        assert run.submission is not None, "only submitted runs have tasks"
-        other, authority = self.scheduler.state.run(grant.run), self.scheduler.state.authority
-        if other is not None and (is_ref_group or is_later_state(run, other, authority)):
-            is_newer = is_later_state(other, run, authority)
-        else:
-            is_newer = (grant.order, grant.run) > (run.submission.op.order, run.id)
-        return is_newer and self.scheduler.state.was_used(grant)
 
     def _has_ended(self, earlier: Grant, now: float) -> bool:
         """Return whether a granted task has stopped. After an abort, its holder's lease must have run out."""
@@ -182,6 +175,34 @@ class Proposals:
                 claim = b"" if task_state.claim is None else get_event_prefix(task_state.claim.cid)
                 outcomes[compute_task_key(task)] = Ending(view.status, truncate_reason(view.reason), claim)
         return outcomes
+
+
+def iterate_newer_grants(state: State, run: Run, spec: TaskSpec) -> Iterator[Grant]:
+    """Yield the grants of newer runs because of which the voters would cancel a protected task."""
+    groups, ref_groups = _list_groups(run, spec, state.authority)
+    for group in (*groups, *ref_groups):
+        for _, grant in state.find_current_grants(group):
+            if _supersedes(state, grant, run, group in ref_groups):
+                yield grant
+
+
+def _list_groups(run: Run, spec: TaskSpec, authority: Authority) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the concurrency groups and the ref groups that a protected task occupies."""
+    if run.sequence != COTERIE_SEQUENCE:
+        return (), ()
+    groups = tuple(dict.fromkeys([*run.get_enclosing_groups(spec), *([spec.group.name] if spec.group else [])]))
+    return groups, list_ref_groups(run, spec, groups, authority)
+
+
+def _supersedes(state: State, grant: Grant, run: Run, is_ref_group: bool) -> bool:
+    """Compare two runs by the states of their ref, and otherwise by their times of submission."""
+    assert run.submission is not None, "only submitted runs have tasks"
+    other, authority = state.run(grant.run), state.authority
+    if other is not None and (is_ref_group or is_later_state(run, other, authority)):
+        is_newer = is_later_state(other, run, authority)
+    else:
+        is_newer = (grant.order, grant.run) > (run.submission.op.order, run.id)
+    return is_newer and state.was_used(grant)
 
 
 def _shrink_to_fit(value: _V) -> _V | None:

@@ -14,6 +14,7 @@ from coterie.cluster.views import EnvironmentView
 from coterie.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.approval import Gate
 from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
 from coterie_protocols.scheduling.step_records import FailedTest, JobSteps, JobTests, compute_test_id, encode_steps
@@ -135,6 +136,20 @@ async def test_the_current_deployment_is_the_last_success(history: History) -> N
     [live] = (await history.overview.list_deployments("a/b")).environments
     assert (live.current.run, live.current.commit.title) == (rollback, "Add 1")
     assert (await history.overview.list_deployments("b")).environments == ()
+
+
+async def test_a_wrong_system_time_does_not_change_the_current_deployment(history: History) -> None:
+    history.finish(history.submit(1, tasks=(DEPLOY,)), "success", JobSteps("t", ()), queue_s=3 * 3600)
+    second = history.deploy(2)
+    [live] = (await history.overview.list_deployments("a/b")).environments
+    assert live.current.run == second
+
+
+async def test_grants_order_late_results(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
+    newer, late, unprotected = history.deploy(2), history.deploy(1), history.deploy(3)
+    monkeypatch.setattr(RunQueries, "get_grant_position", lambda _, run, __: {late: 1, newer: 2}.get(run.id))
+    [live] = (await history.overview.list_deployments("a/b")).environments
+    assert [item.run for item in live.history] == [unprotected, newer, late]
 
 
 async def test_a_fork_cannot_claim_a_deployment(history: History) -> None:

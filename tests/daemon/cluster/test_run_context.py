@@ -91,6 +91,16 @@ async def test_the_commits_before_the_first_failure_are_named(branch: Branch) ->
     ]
 
 
+async def test_a_branch_that_has_recovered_is_not_called_failing(branch: Branch) -> None:
+    branch.push("01", "success")
+    red = branch.push("12", "failure")
+    branch.push("23", "success", "docs.yml")
+    fixed = branch.push("34", "success")
+    branch.push("45", "success")
+    line = next(format_breakage(cast(RunRowDocument, asdict(await branch.build_overview().get_row(red)))))
+    assert line.startswith(f"failed on main from this run until run {fixed[:12]} succeeded;")
+
+
 async def test_a_push_without_runs_makes_the_list_incomplete(branch: Branch) -> None:
     branch.push("01", "success")
     branch.push("23", "failure")

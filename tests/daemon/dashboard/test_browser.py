@@ -126,6 +126,27 @@ def test_actions_follow_the_roles(
         assert chromium.visit(address(), script, pages) == actions
 
 
+@pytest.mark.parametrize("path", ["/runs", f"/runs/{RUN}"])
+def test_rerunning_an_overtaken_run_needs_confirmation(chromium: Browser, tmp_path: Path, path: str) -> None:
+    daemon = FakeDaemon()
+    run = make_run_view(RUN, "failure", (make_job_view("deploy", "failure"),))
+    daemon.run_views = {RUN: replace(run, ended_at=run.submitted_at, overtaken_by="b" * 26)}
+    script = """
+        let reruns = 0;
+        await context.route(/rerun$/, () => {});
+        page.on("request", (request) => (reruns += request.url().endsWith("/rerun")));
+        const press = (name) => page.getByRole("button", { name }).click();
+        await press(/^Rerun/);
+        await press("No, go back");
+        await press(/^Rerun/);
+        const text = await page.getByRole("dialog").innerText();
+        await Promise.all([page.waitForRequest(/rerun$/), press(/^Yes, rerun/)]);
+        return [text.includes("may roll it back"), reruns];
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        assert chromium.visit(address(), script, path=path, allowed_errors=("/lines/",)) == [True, 1]
+
+
 def test_run_page_shows_its_context_as_text_on_a_phone(
     chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

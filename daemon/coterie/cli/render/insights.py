@@ -88,6 +88,10 @@ def format_pending_deployments(environments: Sequence[PendingDeploymentDocument]
     """Yield the commits that an approval would add to each environment, or remove from it."""
     for pending in environments:
         name, current, commits = flatten_line(pending["environment"]), pending["current"], pending.get("commits", [])
+        if newer := pending.get("overtaken_by"):
+            yield flatten_line(f"{name}: run {shorten_run_id(newer)} is newer and has already started deploying")
+            yield "  this job will be cancelled even if it is approved; only a rerun rolls back"
+            continue
         if current is None:
             yield f"{name} has no earlier deployment"
             continue

@@ -51,6 +51,8 @@ def format_breakage(row: RunRowDocument | None) -> Iterator[str]:
     first, commits = breakage["first_failure"], breakage["commits"]
     since = "this run" if first == row["run"] else f"run {shorten_run_id(first)}"
     start = flatten_line(f"failing on {row['branch']} since {since}")
+    if fixed := breakage.get("next_success"):
+        start = flatten_line(f"failed on {row['branch']} from {since} until run {shorten_run_id(fixed)} succeeded")
     last = f"run {shorten_run_id(breakage['last_success'])}"
     if not commits:
         yield f"{start}; {'the same commit' if breakage['is_complete'] else 'it last'} succeeded in {last}"

@@ -70,7 +70,9 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         _format_progress(total - sum(counts.get(status, 0) for status in _UNFINISHED), total),
         row["submitted_at"],
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
-        f"{failure.get('job_name') or failure['job']}: {failure['message']}" if failure else "",
+        f"{failure.get('job_name') or failure['job']}: {failure['message']}"
+        if failure
+        else row.get("overtaken_reason", ""),
     )
 
 

@@ -381,7 +381,8 @@ def format_rerun_command(run: RunDocument) -> str:
 
 def should_suggest_rerun(run: RunDocument) -> bool:
     """Return False if a rerun would be refused, or would repeat or undo the deployment of a run that replaced this."""
-    return run.get("can_rerun", True) and not any(has_yielded(job["reason"]) for job in run["jobs"])
+    is_obsolete = run.get("overtaken_by") or any(has_yielded(job["reason"]) for job in run["jobs"])
+    return run.get("can_rerun", True) and not is_obsolete
 
 
 def has_yielded(reason: str) -> bool:
@@ -402,6 +403,8 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
         hints.append(f"this run is a duplicate; see: coterie workflow status {shorten_run_id(counterpart)}")
     elif run["status"] in ("failure", "cancelled") and should_suggest_rerun(run):
         hints.append(f"rerun: {format_rerun_command(run)}")
+    elif run["status"] in ("failure", "cancelled") and (newer := run.get("overtaken_by")):
+        hints.append(f"a rerun may roll back a newer deployment; see: coterie workflow status {shorten_run_id(newer)}")
     if failed and run["ended_at"] and "folder" not in run and not counterpart and should_suggest_rerun(run):
         hints.append(f"debug: {format_rerun_command(run)} --debug")
     if hints:

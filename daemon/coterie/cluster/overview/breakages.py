@@ -52,6 +52,7 @@ class Breakage(NamedTuple):
     success: IndexEntry
     failure: IndexEntry
     pushes: Sequence[IndexEntry]
+    next_success: RunId | None
 
     @property
     def entries(self) -> tuple[IndexEntry, ...]:
@@ -70,6 +71,7 @@ class Breakage(NamedTuple):
             tuple(commits[:COMMITS_SHOWN]),
             is_complete and len(commits) <= COMMITS_SHOWN,
             bad.links.link_comparison(good.sha, bad.sha),
+            self.next_success,
         )
 
 
@@ -83,15 +85,21 @@ def find_breakage(
     older = list(dropwhile(lambda run: run.latest.run is not failed.run, history))
     if not older or get_status(failed) != "failure":
         return None
+
+    def is_comparable(entry: IndexEntry) -> bool:
+        return (entry.workflow_key, entry.origin.event) == (failed.workflow_key, failed.origin.event)
+
+    newer = (run.latest for run in reversed(history[: -len(older)]) if is_comparable(run.latest))
+    next_success = next((entry.run.id for entry in newer if get_status(entry) == "success"), None)
     start = 0
     for index, (_, entry) in enumerate(older):
-        if (entry.workflow_key, entry.origin.event) != (failed.workflow_key, failed.origin.event):
+        if not is_comparable(entry):
             continue
         if (status := get_status(entry)) == "failure":
             start = index
         elif status == "success":
             pushes = [run.first for run in older[start + 1 : index] if run.first.origin.event == "push"]
-            return Breakage(entry, older[start].latest, pushes[:PUSHES_INSPECTED_MAX])
+            return Breakage(entry, older[start].latest, pushes[:PUSHES_INSPECTED_MAX], next_success)
     return None
 
 

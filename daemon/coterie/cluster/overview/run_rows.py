@@ -21,6 +21,7 @@ from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.results import is_overtaken
 from coterie_protocols.scheduling.run import Run
 
 CONCURRENT_FETCHES_MAX: Final = 8
@@ -118,6 +119,9 @@ class RunRowBuilder:
             commit_url=commit.url,
             pull_request_url=commit.pull_request_url,
             requested_by=self.name_requester(entry),
+            overtaken_reason=next(
+                (job.reason for job in run.jobs if job.status == "cancelled" and is_overtaken(job.reason)), ""
+            ),
             cancelled_by=self._replica.members.get_name(PeerId(run.cancelled_by)) if run.cancelled_by else "",
             cancelled_at=run.cancelled_at,
             person=run.person.login if run.person else "",

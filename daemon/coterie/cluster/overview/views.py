@@ -48,6 +48,8 @@ class BreakageView:
     commits: tuple[CommitView, ...]
     is_complete: bool
     compare_url: str
+    next_success: str | None = None
+    """The run that ended the series of failures, if one has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,8 @@ class RunRow:
     """The inputs, including defaults. Null in lists, and while no reachable member has the run's plan."""
     breakage: BreakageView | None = None
     """Set for a failed run on a branch that has an earlier success. Run lists omit it."""
+    overtaken_reason: str = ""
+    """The reason of a job that was cancelled because a newer run had already started deploying."""
     cancelled_by: str = ""
     """The name of the member that cancelled the run, even if that came too late to have an effect."""
     cancelled_at: str | None = None

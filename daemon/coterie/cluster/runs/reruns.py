@@ -12,6 +12,7 @@ from coterie.cluster.runs.rerun_approvals import renew_approvers
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
+from coterie.cluster.views import RUN_CHARS_SHOWN
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.fork_requests import find_rerun_refusal
 from coterie.ports.blobs import Blobs
@@ -337,6 +338,14 @@ def _list_shared_secrets(submission: Submission, request: RerunRequest) -> dict[
         for environment, names in submission.shared_secrets.items()
         if (kept := tuple(name for name in names if name not in passed))
     }
+
+
+def list_rollback_warnings(run: Run, op: Submit, runs: RunQueries) -> list[str]:
+    """Warn if `op`, a rerun of `run`, repeats a protected job that a newer run has overtaken."""
+    tasks = sorted(runs.select_tasks_to_rerun(run, op.rerun) if op.rerun else run.specs)
+    if (newer := runs.find_overtaking_run(run, tasks)) is None:
+        return []
+    return [f"run {newer[:RUN_CHARS_SHOWN]} is newer and has already started deploying; this rerun may roll it back"]
 
 
 def list_reused_blobs(run: Run, runs: RunQueries) -> list[Cid]:

@@ -1,9 +1,9 @@
 // Run actions shared by several pages: cancel, rerun and approve.
 
-import { post } from "./api.js";
+import { get, post } from "./api.js";
 import { Request } from "./context.js";
 import { navigate } from "./router.js";
-import { Button, html, buildJobPath, useState } from "./components.js";
+import { Button, html, buildJobPath, shortenRunId, useState } from "./components.js";
 
 const FORK_REQUEST_FILE = "fork-approval";
 
@@ -18,8 +18,14 @@ export async function rerun(run, scope = {}) {
   navigate(buildJobPath(newRun.run, scope.job));
 }
 
-/** Rerun the jobs that did not succeed. */
-export const rerunFailed = (run) => rerun(run, { failed: true });
+/** A button that reruns a run, and asks first if that may roll back a newer deployment. `scope` is as in rerun. */
+export function RerunButton({ run, scope, kind, children }) {
+  const fetchConfirmText = async () => {
+    const { overtaken_by: newer } = await get(buildApiPath(run));
+    return newer && `Run ${shortenRunId(newer)} is newer and has already started deploying. A rerun may roll it back. Rerun anyway?`;
+  };
+  return html`<${Button} kind=${kind} fetchConfirmText=${fetchConfirmText} onPress=${() => rerun(run, scope)}>${children}<//>`;
+}
 
 /** Controls to approve or reject a job that is waiting for the user's approval. `request` is as in Request. */
 export function Approval({ run, job, name, environments, commit, request, isRejectOnly }) {

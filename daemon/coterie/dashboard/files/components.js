@@ -136,18 +136,26 @@ export function Command({ text }) {
  * A button for an API action. `onPress` may return a promise; errors are shown next to the button. With `confirmText`,
  * a confirmation dialog is shown first, and `children` must be a verb.
  */
-export function Button({ children, onPress, confirmText = "", kind = "", disabled = false }) {
-  const { busy, error, run, clearError } = useAction(onPress);
+export function Button({ children, onPress, confirmText = "", fetchConfirmText, kind = "", disabled = false }) {
+  const [fetched, setFetched] = useState(null); // `fetchConfirmText` decides on each press whether to ask
+  const { busy, error, run, clearError } = useAction(async (isConfirmed) => {
+    const text = fetchConfirmText && !isConfirmed && (await fetchConfirmText());
+    return text ? setFetched({ text }) : onPress();
+  });
+  const question = confirmText || fetched?.text;
   const dialog = useRef(null);
   const dismissButton = useRef(null);
   const openDialog = () => (dialog.current.showModal(), dismissButton.current.focus());
-  const onConfirm = () => (dialog.current.close(), run());
+  const onConfirm = () => (dialog.current.close(), run(true));
+  useEffect(() => {
+    if (fetched) openDialog();
+  }, [fetched]);
   return html`<span class="button">
     <button type="button" class=${kind} disabled=${disabled} aria-disabled=${busy}
-      onClick=${confirmText ? openDialog : run}>${children}</button>
-    ${confirmText
-      ? html`<dialog ref=${dialog} aria-label=${confirmText}>
-          <p>${confirmText}</p>
+      onClick=${confirmText ? openDialog : () => run(false)}>${children}</button>
+    ${question
+      ? html`<dialog ref=${dialog} aria-label=${question}>
+          <p>${question}</p>
           <div class="buttons">
             <button type="button" class="danger" onClick=${onConfirm}>Yes, ${String(children).toLowerCase()}</button>
             <button type="button" ref=${dismissButton} onClick=${() => dialog.current.close()}>No, go back</button>

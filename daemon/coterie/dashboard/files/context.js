@@ -31,7 +31,9 @@ export function Breakage({ row: { run, branch, breakage } }) {
     ? html`${isComplete ? formatCount(commits.length, "commit") : "Known commits"} between ${success} and the first failure:`
     : html`${isComplete ? "The commit is the same as in" : "See"} ${success}.`;
   return html`<div class="breakage">
-    <p>Failing on ${branch} since ${since}. ${summary}</p>
+    <p>${breakage.next_success
+      ? html`Failed on ${branch} from ${since} until <a href=${buildJobPath(breakage.next_success)}>a later run</a> succeeded`
+      : html`Failing on ${branch} since ${since}`}. ${summary}</p>
     <ul>${commits.map(({ sha, url, title, author }) => html`<li key=${sha}>
       <${Commit} sha=${sha} url=${url} /> ${title} <span class="quiet-text">${author}</span></li>`)}</ul>
     ${isComplete && !compareUrl ? null : html`<p>${isComplete ? "" : "There may be other commits. "}${

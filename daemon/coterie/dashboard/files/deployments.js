@@ -41,7 +41,9 @@ export function PendingDeployments({ run }) {
   if (!isWaiting || !data?.environments.length) return null;
   return html`<section aria-labelledby="pending">
     <h2 id="pending">Since the last deployment</h2>
-    ${data.environments.map(({ environment, current, commits, is_complete: isComplete, is_rollback: isRollback, compare_url: url }) => html`<div class="breakage" key=${environment}>
+    ${data.environments.map(({ environment, current, commits, is_complete: isComplete, is_rollback: isRollback, compare_url: url, overtaken_by: newer }) => newer ? html`<p key=${environment}>
+      <b>${environment}</b>: <a href=${buildJobPath(newer)}>a newer run</a> has already started deploying. This job will be cancelled even if it is approved. Only a rerun rolls back.
+    </p>` : html`<div class="breakage" key=${environment}>
       <p><b>${environment}</b> ${current
         ? html`is at <${Commit} sha=${current.commit.sha} url=${current.commit.url} />. This ${isRollback ? "rolls back" : "adds"} ${formatCount(commits.length, isComplete ? "commit" : "known commit")}.`
         : "has no earlier deployment."}</p>

@@ -3,9 +3,9 @@
 import { useLiveQuery } from "./api.js";
 import { ACTIVE_STATUSES, formatStepProgress } from "./executions.js";
 import {
-  RelativeTime, Button, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
+  RelativeTime, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
 } from "./components.js";
-import { Approval, rerunFailed } from "./actions.js";
+import { Approval, RerunButton } from "./actions.js";
 
 const BLOCKS_MAX = 16; // above this, slots are shown only as a number
 const EXECUTIONS_MAX = 50;
@@ -128,7 +128,7 @@ function Failed({ rows, total, executions }) {
       ${visible.map((row) => html`<${Item} key=${row.run} kind="failure" to=${buildJobPath(row.run)} name=${row.workflow}
         subtitle=${joinNames(shortenRepository(row.repository), row.branch || row.tag || row.head_branch)} time=${html`<${RelativeTime} at=${row.ended_at} />`}>
         ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
-        ${row.ended_at && maySubmit ? html`<${Button} kind="quiet" onPress=${() => rerunFailed(row.run)}>Rerun failed<//>` : null}
+        ${row.ended_at && maySubmit ? html`<${RerunButton} kind="quiet" run=${row.run} scope=${{ failed: true }}>Rerun failed<//>` : null}
       <//>`)}
       ${executions.map((execution) => html`<${Item} key=${execution.id} kind="failure" to="/executions/${execution.id}" name=${execution.name}
         time=${html`<${RelativeTime} at=${execution.ended_at} />`}><p class="message inset">${execution.reason}</p><//>`)}

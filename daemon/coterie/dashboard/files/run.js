@@ -20,7 +20,7 @@ import { Summaries } from "./run/summaries.js";
 import { Tests } from "./run/tests.js";
 import { Timeline } from "./run/timeline.js";
 import { Approvals, Paused, Waiting, getBlockedJobs } from "./run/waiting.js";
-import { cancel, rerun, rerunFailed } from "./actions.js";
+import { RerunButton, cancel } from "./actions.js";
 
 const SIGNED_IN_APPROVER = "you"; // stands for the signed-in person among the approvers of a job
 const NARROW = matchMedia("(width < 48rem)");
@@ -93,7 +93,7 @@ function RunHeader({ run, row, getPeerName }) {
       ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}
       <li><code title=${run.run}>${shortenRunId(run.run)}</code></li>
     </ul>
-    ${[run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class="quiet-text">${note}</p>`)}`;
+    ${[row?.overtaken_reason, run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class="quiet-text">${note}</p>`)}`;
 }
 
 /** The value of the only prop, as a link to the runs that have the same value. */
@@ -113,8 +113,8 @@ function Actions({ run, row }) {
   }
   const canRerunFailed = run.status !== "success" && run.placement === "job" && run.jobs.some((job) => job.status === "success");
   return html`<div class="buttons">
-    ${canRerunFailed ? html`<${Button} kind="main" onPress=${() => rerunFailed(run.run)}>Rerun failed<//>` : null}
-    <${Button} onPress=${() => rerun(run.run)}>${canRerunFailed ? "Rerun all" : "Rerun"}<//>
+    ${canRerunFailed ? html`<${RerunButton} kind="main" run=${run.run} scope=${{ failed: true }}>Rerun failed<//>` : null}
+    <${RerunButton} run=${run.run}>${canRerunFailed ? "Rerun all" : "Rerun"}<//>
   </div>`;
 }
 

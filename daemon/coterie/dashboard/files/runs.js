@@ -6,7 +6,7 @@ import {
   RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, Status, formatCount, html,
   buildJobPath, getRunStatus, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
-import { cancel, rerunFailed } from "./actions.js";
+import { RerunButton, cancel } from "./actions.js";
 
 const STATUSES = ["running", "queued", "failure", "success", "cancelled", "skipped"];
 const ACTIVE_STATUSES = ["queued", "waiting", "running"];
@@ -97,6 +97,7 @@ function Row({ row, maySubmit }) {
       <a href=${buildJobPath(row.run)}><b>${row.workflow}</b></a> ${row.title === row.workflow ? null : row.title}
       ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
       ${row.cancelled_by && row.status === "success" ? html`<p class="quiet-text">cancelled too late by ${row.cancelled_by} <${RelativeTime} at=${row.cancelled_at} /></p>` : null}
+      ${row.overtaken_reason ? html`<p class="quiet-text">${row.overtaken_reason}</p>` : null}
       ${row.why ? html`<p class="quiet-text">${row.why}</p>` : null}
       ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
     </td>
@@ -129,5 +130,5 @@ function Actions({ row, maySubmit }) {
   }
   if (!maySubmit || !row.ended_at || row.status === "success") return null;
   const name = row.status === "failure" ? "Rerun failed" : "Rerun";
-  return html`<${Button} kind="quiet" onPress=${() => rerunFailed(row.run)}>${name}<//>`;
+  return html`<${RerunButton} kind="quiet" run=${row.run} scope=${{ failed: true }}>${name}<//>`;
 }

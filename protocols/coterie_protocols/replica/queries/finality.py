@@ -75,7 +75,7 @@ class FinalityQueries:
             return f"waiting for a quorum; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"
         if view.ready:
             return ""
-        return "waiting for the voters to confirm that no other protected job of its concurrency group is running"
+        return "waiting for the voters to confirm that no other protected job of its group or environment is running"
 
     def is_protected(self, run: Run, task: str) -> bool:
         """Return whether a task starts at most once, and only with the consent of a quorum."""

@@ -15,6 +15,7 @@ from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import requesters, reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_approver, get_pending_approvals
 from coterie_protocols.scheduling.attempts import describe_attempt
+from coterie_protocols.scheduling.proposals import iterate_newer_grants
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_access import may_read_run
 from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs, list_attempts
@@ -195,6 +196,31 @@ class RunQueries:
         """Return whether the voters have granted a protected task to this claim."""
         grant = run.get_grant(claim.op.task, self._state.authority)
         return grant is not None and grant.claim.cid == claim.cid
+
+    def get_grant_position(self, run: Run, task: str) -> int | None:
+        """Return the position of a protected task's grant among the voters' decisions."""
+        grant = run.get_grant(task, self._state.authority)
+        return None if grant is None else grant.position
+
+    def find_overtaking_run(self, run: Run, tasks: Iterable[str]) -> RunId | None:
+        """Return a newer run that has started a protected job in the group or environment of one of `tasks`.
+
+        Other attempts of the same run do not count. Once a rerun has ended, it is as old as its original.
+        """
+        specs = [spec for task in tasks if (spec := run.specs.get(task)) and not spec.omitted]
+        if not (specs := [spec for spec in specs if spec.protected or spec.id in run.protected_tasks]):
+            return None
+        original = self.get_original(run)
+        compared = original if self.has_ended(run) and original.submission else run
+        for spec in specs:
+            # A deployment's `if` usually excludes other refs, such as those of pull requests.
+            is_skipped = spec.conditional and self.get_task(run, spec.id).status == "skipped"
+            for grant in iterate_newer_grants(self._state, compared, spec):
+                other = self.get(grant.run)
+                is_same_ref = other and other.origin and run.origin and other.origin.ref == run.origin.ref
+                if (is_same_ref or not is_skipped) and (other is None or self.get_original(other).id != original.id):
+                    return grant.run
+        return None
 
     def get_result(self, run: Run, task: str) -> DoneRecord | None:
         """Return the accepted result of a task."""

@@ -30,6 +30,10 @@ class DeployedJob(NamedTuple):
     ended_ms: int
     done: DoneRecord | None
     is_interrupted: bool = False
+    lamport: int = 0
+    """The Lamport time of the result, or of the claim if it was interrupted, which may be recorded much later."""
+    position: int = 0
+    """The position of the grant, or 0 if the job is not protected."""
 
 
 def may_have_deployments(run: Run, runs: RunQueries) -> bool:
@@ -45,12 +49,17 @@ def list_deployed_jobs(entry: IndexEntry, runs: RunQueries) -> list[DeployedJob]
     by_job = defaultdict[tuple[str, str], list[DeployedJob]](list)
     for spec in entry.run.specs.values():
         for item in () if spec.deferred else _iter_task_deployments(entry, spec, runs):
-            by_job[item.environment, spec.job].append(item)
+            record = item.done or runs.get_task_state(entry.run, spec.id).claim
+            assert record is not None, "an interrupted task has a claim"
+            position = runs.get_grant_position(entry.run, spec.id) or 0
+            by_job[item.environment, spec.job].append(item._replace(lamport=record.header.lamport, position=position))
     return [
         items[0]._replace(
             job=job if items[0].job and len(items) > 1 else items[0].job,
             status=max((item.status for item in items), key=_SEVERITIES.index),
             ended_ms=max(item.ended_ms for item in items),
+            lamport=max(item.lamport for item in items),
+            position=max(item.position for item in items),
             is_interrupted=any(item.is_interrupted for item in items),
         )
         for (_, job), items in by_job.items()

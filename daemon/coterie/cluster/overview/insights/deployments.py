@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
@@ -55,7 +56,10 @@ async def list_pending_deployments(sources: Sources, own: IndexEntry) -> Pending
     views: list[PendingDeploymentView] = []
     for name in names[:ENVIRONMENTS_SHOWN]:
         current = (await _describe_environment(sources, name, found.get(name, ()))).current
-        views.append(_compare(sources, name, current, own, pushes) if current else PendingDeploymentView(name, None))
+        view = _compare(sources, name, current, own, pushes) if current else PendingDeploymentView(name, None)
+        tasks = [spec.id for spec, gate in gates if name in map(str.lower, gate.environments)]
+        newer = [sources.runs.find_overtaking_run(own.run, [task]) for task in tasks]
+        views.append(replace(view, overtaken_by=newer[0] if all(newer) else None))
     return PendingDeploymentsView(own.run.id, tuple(views))
 
 
@@ -91,9 +95,15 @@ async def _find_deployments(sources: Sources, repository: str) -> dict[str, list
             await trio.lowlevel.checkpoint()
             found += list_deployed_jobs(entry, sources.runs)
     by_environment = defaultdict[str, list[DeployedJob]](list)
-    for deployment in sorted(found, key=lambda item: -item.ended_ms):
+    for deployment in sorted(found, key=lambda item: (-item.lamport, -item.ended_ms)):
         by_environment[deployment.environment].append(deployment)
-    return by_environment
+    return {name: _order_by_grants(deployments) for name, deployments in by_environment.items()}
+
+
+def _order_by_grants(newest: Sequence[DeployedJob]) -> list[DeployedJob]:
+    """Put the protected jobs in the voters' order, which holds even if a result is late. Others keep their places."""
+    granted = iter(sorted((item for item in newest if item.position), key=lambda item: -item.position))
+    return [next(granted) if item.position else item for item in newest]
 
 
 async def _describe_environment(sources: Sources, name: str, newest: Sequence[DeployedJob]) -> EnvironmentHistoryView:

@@ -103,6 +103,8 @@ class PendingDeploymentView:
     is_complete: bool = False
     is_rollback: bool = False
     compare_url: str = ""
+    overtaken_by: str | None = None
+    """The newer run because of which the job will be cancelled even if it is approved."""
 
 
 @dataclass(frozen=True, slots=True)

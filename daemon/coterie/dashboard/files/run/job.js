@@ -2,14 +2,14 @@
 
 import { useLiveQuery } from "../api.js";
 import { IS_REMOTE } from "../router.js";
-import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
+import { Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
 import { PendingDeployments } from "../deployments.js";
 import { Annotations } from "./annotations.js";
 import { buildShortNames, getFullName } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
 import { Paused, Waiting } from "./waiting.js";
 import { Log } from "../log/log.js";
-import { rerun } from "../actions.js";
+import { RerunButton } from "../actions.js";
 
 const NO_STEPS = [];
 
@@ -27,7 +27,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
         : null}
       ${job.reused_from ? html`<span class="quiet-text">reused from <a href=${buildJobPath(job.reused_from, job.id)}>an identical job</a></span>` : null}
       <${Usage} records=${records} />
-      <${RerunButton} run=${run} row=${row} job=${job} />
+      <${RerunJob} run=${run} row=${row} job=${job} />
     </div>
     <div class="job-page ${run.jobs.length > 1 ? "" : "alone"}">
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
@@ -57,10 +57,10 @@ function WaitExplanation({ run, row, job, getPeerName, localPeer }) {
 }
 
 /** A button that reruns a finished job in a new run. */
-function RerunButton({ run, row, job }) {
+function RerunJob({ run, row, job }) {
   const maySubmit = useMaySubmit(row?.repository ?? "");
   if (!maySubmit || !run.can_rerun || !run.ended_at || run.placement !== "job") return null;
-  return html`<div class="buttons"><${Button} onPress=${() => rerun(run.run, { job: job.caller ?? job.id })}>Rerun this job<//></div>`;
+  return html`<div class="buttons"><${RerunButton} run=${run.run} scope=${{ job: job.caller ?? job.id }}>Rerun this job<//></div>`;
 }
 
 /** Navigation between the logs of the run's jobs. */

@@ -1,0 +1,87 @@
+"""Tests for what is shown about a run after a newer one has deployed."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import asdict
+from pathlib import Path
+
+import pytest
+
+from coterie.cli.render.insights import format_pending_deployments
+from coterie.cli.render.run_list import describe_row
+from coterie.cli.workflow.status import should_suggest_rerun
+from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.views import EnvironmentView
+from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.scheduling import deployment_order
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.sync.messages import TRANSITIONS_VERSION
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from protocols.builders import key
+from support.service_harness import ServiceHarness
+
+
+@asynccontextmanager
+async def start(directory: Path, *approvers: str) -> AsyncIterator[ServiceHarness]:
+    node = ServiceHarness(directory, runs_steps=True, version=TRANSITIONS_VERSION)
+    async with node.peer_harness.start():
+        node.service.environments.set(EnvironmentView("live", "", (), (), approvers, protected=True))
+        yield node
+
+
+async def submit(node: ServiceHarness, keys: str = "", code: int = 0, ref: str = "refs/heads/main") -> str:
+    text = f"""
+on: push
+jobs:
+  lint: {{runs-on: ubuntu-latest, steps: [{{run: 'true'}}]}}
+  ship: {{runs-on: ubuntu-latest, environment: live, steps: [{{run: exit {code}}}], {keys}}}
+"""
+    return (
+        await node.service.submit(SubmitRequest("ci.yml", text, "push", git=RunMetadata(origin="a/b", ref=ref)))
+    ).run
+
+
+async def test_a_rerun_warns_only_if_it_may_roll_back(tmp_path: Path) -> None:
+    async def warns() -> bool:
+        rerun = await node.service.rerun(old, RerunRequest(failed=True))
+        await node.wait_for_status(rerun.run, "failure")
+        return any("may roll it back" in warning for warning in rerun.warnings)
+
+    async with start(tmp_path) as node:
+        await node.wait_for_status(old := await submit(node, "concurrency: live", code=1), "failure")
+        assert not await warns()
+        assert should_suggest_rerun(asdict(node.service.run(old)))
+        await node.wait_for_status(await submit(node, "concurrency: live"), "success")
+        assert not should_suggest_rerun(asdict(node.service.run(old)))
+        assert await warns()
+
+
+async def test_a_ref_that_does_not_deploy_is_not_overtaken(tmp_path: Path) -> None:
+    keys = "concurrency: live, if: github.ref == 'refs/heads/main'"
+    async with start(tmp_path) as node:
+        await node.wait_for_status(topic := await submit(node, keys, ref="refs/heads/topic"), "success")
+        await node.wait_for_status(await submit(node, keys), "success")
+        assert node.service.run(topic).overtaken_by is None
+
+
+async def test_an_approval_predicts_the_cancellation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def get_order(run: Run, _: object) -> ForgeOrder | None:
+        return None if run.origin.rerun else ForgeOrder("main", run.origin.seq)
+
+    async def describe(run: str) -> str:
+        pending = await OverviewService(node.service).list_pending_deployments(run)
+        return " ".join(format_pending_deployments(asdict(pending)["environments"]))
+
+    monkeypatch.setattr(deployment_order, "_get_order", get_order)
+    async with start(tmp_path, key(1).peer_id) as node:
+        old, new = await submit(node), await submit(node)
+        await node.service.approve(new, None, False, "")
+        await node.wait_for_status(new, "success")
+        assert "will be cancelled" in await describe(old)
+        await node.service.approve(old, None, False, "")
+        await node.wait_for_status(old, "cancelled")
+        assert f"{new} is newer" in describe_row(asdict(await OverviewService(node.service).get_row(old))).failure
+        rerun = await node.service.rerun(old, RerunRequest(failed=True))
+        assert "may roll it back" in rerun.warnings[-1]
+        assert "live is at" in await describe(rerun.run)
