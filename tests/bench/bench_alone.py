@@ -25,7 +25,7 @@ STEPS: Final = 5
 SETTINGS: Final = "name: bench\nlabels: [gpu]\njob_env: [CCACHE_*]\n"
 ACT: Final = os.environ.get("ACT", "act")
 """The program to compare with."""
-_ACT_ARGUMENTS: Final = ("-P", "ubuntu-latest=-self-hosted", "--container-daemon-socket", "-", "--no-cache-server")
+ACT_ON_HOST: Final = ("-P", "ubuntu-latest=-self-hosted", "--container-daemon-socket", "-")
 COMPARISONS: Final = (
     ("one `echo` with settings", "settings", "echo", 1.3, "without settings"),
     ("one `echo`", "echo", "act echo", 10.0, "act on the host"),
@@ -51,7 +51,8 @@ def make_workflow(jobs: int, steps: int, script: str) -> str:
 def time_command(command: Sequence[str], directory: Path, env: Mapping[str, str]) -> Duration:
     """Time a command, which must succeed."""
     before, start_time = resource.getrusage(resource.RUSAGE_CHILDREN), time.perf_counter()
-    subprocess.run(command, cwd=directory, env=env, check=True, capture_output=True, stdin=subprocess.DEVNULL)
+    result = subprocess.run(command, cwd=directory, env=env, capture_output=True, stdin=subprocess.DEVNULL)
+    assert result.returncode == 0, (result.stdout + result.stderr).decode(errors="replace")
     after, elapsed_s = resource.getrusage(resource.RUSAGE_CHILDREN), time.perf_counter() - start_time
     return Duration(elapsed_s, after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
 
@@ -73,7 +74,7 @@ def time_commands(home: Path, rounds: int) -> dict[str, list[Duration]]:
     commands["libraries"] = ([sys.executable, "-c", "import click, trio, yaml"], env)
     if act := shutil.which(ACT):
         for name in ("echo", "many"):
-            commands[f"act {name}"] = ([act, "push", "-W", f"{name}.yml", *_ACT_ARGUMENTS], env)
+            commands[f"act {name}"] = ([act, "push", "-W", f"{name}.yml", *ACT_ON_HOST, "--no-cache-server"], env)
     durations: dict[str, list[Duration]] = {name: [] for name in commands}
     for _ in range(rounds + 1):
         for name, (command, variables) in commands.items():

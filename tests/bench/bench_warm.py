@@ -46,14 +46,19 @@ def run_job(peer: PeerState, steps: list[dict[str, object]], tree: Path | None =
     return log
 
 
-def time_action(peer: PeerState, action: dict[str, object], tree: Path | None = None) -> float:
-    """Wait until the daemon has prepared a spare copy, and return the seconds that the action then takes."""
-    spares = Path(peer.dir, "work", "spares")
+def wait_for_spares(data_dir: Path) -> None:
+    """Wait until a daemon has prepared all of its spare copies."""
+    spares = data_dir / "work" / "spares"
 
     def is_ready() -> bool:
         return bool(directories := list(spares.glob("*"))) and all((path / MANIFEST).exists() for path in directories)
 
     wait_until(is_ready, "a spare copy", TIMEOUT_S, 0.5)
+
+
+def time_action(peer: PeerState, action: dict[str, object], tree: Path | None = None) -> float:
+    """Wait until the daemon has prepared a spare copy, and return the seconds that the action then takes."""
+    wait_for_spares(Path(peer.dir))
     os.sync()
     before, after = {"run": "date +%s.%N >~/start"}, {"run": 'echo "times $(cat ~/start) $(date +%s.%N)"'}
     log = run_job(peer, [before, action, after], tree)

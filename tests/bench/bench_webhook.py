@@ -10,7 +10,7 @@ import socket
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
@@ -23,6 +23,7 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, main, percentile
 from bench.installations import RELEASE, TIMES_RELEASE_MAX, Installation, install_versions
 from bench.testnets import wait_until, wait_until_finished
+from coterie.client.calls.client import Client
 from coterie.forge.sync.webhook import SECRET_VARIABLE, compute_signature
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
@@ -37,28 +38,43 @@ SECRET = "only-for-benchmarks"
 WORKFLOW = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'echo $EPOCHREALTIME > %s/$GITHUB_SHA'}]}}\n"
 
 
+def deliver(http: httpx.Client, repo: Repo, event: str, payload: Mapping[str, object]) -> None:
+    """Send a signed webhook."""
+    repository = {"id": repo.id, "full_name": repo.full_name}
+    body = json.dumps({**payload, "repository": repository, "sender": {"login": "ada"}}).encode()
+    signature = compute_signature(SECRET.encode(), body)
+    headers = {"x-github-event": event, "x-github-delivery": signature, "x-hub-signature-256": f"sha256={signature}"}
+    http.post("/", content=body, headers=headers).raise_for_status()
+
+
 def deliver_push(http: httpx.Client, repo: Repo, before: str) -> None:
     """Send the webhook for a repository's last push."""
-    payload = {"ref": "refs/heads/main", "before": before, "after": repo.commit, "sender": {"login": "ada"}}
-    body = json.dumps({**payload, "repository": {"id": repo.id, "full_name": repo.full_name}}).encode()
-    signature = f"sha256={compute_signature(SECRET.encode(), body)}"
-    headers = {"x-github-event": "push", "x-github-delivery": repo.commit, "x-hub-signature-256": signature}
-    http.post("/", content=body, headers=headers).raise_for_status()
+    deliver(http, repo, "push", {"ref": "refs/heads/main", "before": before, "after": repo.commit})
+
+
+@contextmanager
+def serve_webhooks(
+    version: Installation, settings: Mapping[str, object], env: Mapping[str, str]
+) -> Generator[tuple[FakeForge, Client, httpx.Client]]:
+    """Run a forge and a daemon. Yield the forge, and clients for the daemon's control socket and its webhook."""
+    forge = FakeForge()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+    settings = {**settings, "github": {"webhook": address, "interval_s": 3600}}
+    with (
+        serve_forge(forge),
+        version.run_daemon(settings, {**env, **forge.get_environment(), SECRET_VARIABLE: SECRET}) as (client, _),
+        httpx.Client(base_url=f"http://{address}", trust_env=False) as http,
+    ):
+        forge.state.git_root = version.home / "git"
+        yield forge, client, http
 
 
 @contextmanager
 def serve_repository(version: Installation) -> Generator[Callable[[], tuple[float, float]]]:
-    """Run a forge and a daemon. Yield a function that pushes, and times the first step and a bare fetch in ms."""
-    forge, folder, numbers = FakeForge(), version.home, count()
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = f"127.0.0.1:{listener.getsockname()[1]}"
-    settings = {"github": {"webhook": address, "interval_s": 3600}}
-    with (
-        serve_forge(forge),
-        version.run_daemon(settings, {**forge.get_environment(), SECRET_VARIABLE: SECRET}) as (client, _),
-        httpx.Client(base_url=f"http://{address}", trust_env=False) as http,
-    ):
-        forge.state.git_root = folder / "git"
+    """Yield a function that pushes, and times the first step and a bare fetch in ms."""
+    folder, numbers = version.home, count()
+    with serve_webhooks(version, {}, {}) as (forge, client, http):
         repo = forge.state.push("acme/app", {".github/workflows/ci.yml": WORKFLOW % folder})
         clone = WorkTree.create(folder / "clone")
         client.add_repository({"location": f"{forge.url}/acme/app"})

@@ -40,6 +40,7 @@ BENCHES: Final = {
     "distant": "a transfer over a fast link with a long delay, compared with curl",
     "cache": "restoring a large cache, compared with zstd and tar",
     "warm": "a checkout and a cache from spare copies",
+    "replay": "pull requests and merges of real projects, compared with act and a warm directory",
     "source": "a second commit, and an interrupted download",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
@@ -70,8 +71,9 @@ BENCHES: Final = {
     "heap": "the Fibonacci heap against heapq",
 }
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
-TIMEOUT_FACTORS: Final = {"warm": 3, "traffic": 4, "polling": 2}
-"""The benchmarks that need longer, because they write gigabytes or wait for a steady state."""
+TIMEOUT_FACTORS: Final = {"replay": 30, "warm": 3, "traffic": 4, "polling": 2}
+"""The benchmarks that need longer, because they run test suites, write gigabytes or wait for a steady state."""
+DEFAULT_BENCHES: Final = [name for name in BENCHES if name != "replay" or "REPLAY_PROJECTS" in os.environ]
 STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""
 
@@ -137,7 +139,7 @@ def main() -> int:
     if unknown := set(options.names) - BENCHES.keys():
         parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(BENCHES)}")
     signal.signal(signal.SIGTERM, exit_on_signal)
-    return 0 if run(options.names or list(BENCHES), get_effort(options), options.json) else 1
+    return 0 if run(options.names or DEFAULT_BENCHES, get_effort(options), options.json) else 1
 
 
 if __name__ == "__main__":

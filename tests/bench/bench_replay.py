@@ -1,0 +1,168 @@
+"""Replays the newest changes of real projects as pull requests and merges, in Coterie, act and a warm directory.
+
+REPLAY_PROJECTS lists clones, separated by colons. Each has an untracked `replay.yml`: a workflow with one job, whose
+`run` steps have no conditions or expressions. The limit is the time of those steps in a directory that keeps its files.
+
+The contenders take turns at each event, so that system load affects all of them equally.
+"""
+
+import os
+import shlex
+import shutil
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import yaml
+
+if __name__ == "__main__":
+    sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from bench.bench_alone import ACT, ACT_ON_HOST, time_command
+from bench.bench_warm import TIMEOUT_S, wait_for_spares
+from bench.bench_webhook import deliver, deliver_push, serve_webhooks
+from bench.figures import Effort, Figure, main
+from bench.installations import ROOT, Installation
+from bench.testnets import wait_until
+from support.git_repository import WorkTree
+
+PULL_REQUESTS: Final = {Effort.QUICK: 3, Effort.NORMAL: 20, Effort.LONG: 50}
+TIMES_LIMIT_MAX: Final = 1.15
+REUSED_MERGE_S_MAX: Final = 3.0
+WORKFLOW_FILE: Final = ".github/workflows/replay.yml"
+TRIGGERS: Final = {"push": {"branches": ["main"]}, "pull_request": None}
+
+
+class Event(NamedTuple):
+    """A pull request with the head `commit`, or a push of `commit` to the default branch."""
+
+    name: str
+    commit: str
+
+
+Timer = Callable[[Event], float]
+
+
+def build_events(tree: WorkTree, project: Path, job: object, count: int) -> Iterator[Event]:
+    """Yield a first push, and then a pull request and its merge for each change. Only `job` runs in these commits."""
+    tree.git("fetch", "--quiet", str(project), "HEAD")
+    base = ""
+    for original in tree.git("rev-list", "--first-parent", "--reverse", f"-{count + 1}", "FETCH_HEAD").split():
+        tree.git("read-tree", "--reset", "-u", original)
+        tree.git("rm", "-rfq", "--ignore-unmatch", ".github/workflows")
+        # The comment gives a new tree to a change that touched only the project's own workflows.
+        tree.write({WORKFLOW_FILE: f"# {original}\n" + yaml.safe_dump({"on": TRIGGERS, "jobs": {"test": job}})})
+        tree.git("add", "--force", WORKFLOW_FILE)
+        commit = partial(tree.git, "commit-tree", tree.git("write-tree"), "-m", original)
+        if base:
+            yield Event("pull_request", head := commit("-p", base))
+            base = commit("-p", base, "-p", head)
+        else:
+            base = commit()
+        yield Event("push", base)
+
+
+def time_limit(tree: WorkTree, scripts: list[str], event: Event) -> float:
+    tree.git("checkout", "--quiet", "--force", event.commit)
+    env = {**os.environ, "CI": "true"}
+    return sum(time_command(["bash", "-ec", script], tree.directory, env).elapsed for script in scripts)
+
+
+def time_act(tree: WorkTree, folder: Path, event: Event) -> float:
+    tree.git("checkout", "--quiet", "--force", "-B", "main", event.commit)
+    (folder / "act").mkdir(parents=True, exist_ok=True)
+    (folder / "act/actrc").touch()  # otherwise act prompts for an image
+    env = {**os.environ, "XDG_CONFIG_HOME": str(folder), "ACT_DISABLE_VERSION_CHECK": "1"}
+    command = [ACT, event.name, *ACT_ON_HOST, "--action-offline-mode", f"--action-cache-path={folder}/actions"]
+    command += ["--cache-server-addr=127.0.0.1", f"--cache-server-path={folder}/caches"]
+    return time_command([*command, *shlex.split(os.environ.get("ACT_OPTIONS", ""))], tree.directory, env).elapsed
+
+
+@contextmanager
+def serve_coterie(tree: WorkTree, home: Path, reused: set[Event] | None = None) -> Generator[Timer]:
+    """Yield a timer from an event's webhook to its green status. With `reused`, collect the events that ran no job."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "GH_", "GITHUB_"))}
+    with serve_webhooks(Installation(home, ROOT), {"isolation": "walled"}, env) as (forge, client, http):
+        repo, git_dir = forge.state.push("acme/app", {"README": ""}), str(home / "git/acme/app.git")
+        client.add_repository({"location": f"{forge.url}/acme/app", "reuse_results": reused is not None})
+
+        def list_results(commit: str) -> set[str]:
+            return {status["state"] for status in repo.statuses if status["sha"] == commit} - {"pending"}
+
+        def time_event(event: Event) -> float:
+            if event.name == "push":
+                tree.git("push", "--quiet", "--force", git_dir, f"{event.commit}:refs/heads/main")
+                for pull in repo.pulls[-1:]:
+                    pull.update(state="closed", merged=True, merge_commit_sha=event.commit)
+                send, repo.commit = partial(deliver_push, http, repo, repo.commit), event.commit
+            else:
+                number = len(repo.pulls) + 1
+                tree.git("push", "--quiet", git_dir, f"{event.commit}:refs/pull/{number}/head")
+                head, base = {"ref": f"change-{number}", "sha": event.commit}, {"ref": "main", "sha": repo.commit}
+                repo.pulls.append(pull := {"number": number, "state": "open", "head": head, "base": base})
+                send = partial(deliver, http, repo, event.name, {"action": "opened", "pull_request": pull})
+            start = time.perf_counter()
+            send()
+            wait_until(lambda: bool(list_results(event.commit)), "a final status", TIMEOUT_S, 0.01)
+            elapsed_s, run = time.perf_counter() - start, client.runs(1)["runs"][0]["run"]
+            log = b"".join(client.log(run, "test", None, follow=False))
+            assert list_results(event.commit) == {"success"}, log.decode(errors="replace")
+            if reused is not None and client.run(run)["jobs"][0]["reuse"] == "reused":
+                reused.add(event)
+            wait_for_spares(home / "data")  # their preparation must not slow down the next contender
+            return elapsed_s
+
+        yield time_event
+
+
+def report(name: str, times: Mapping[Event, Mapping[str, float]], reused: set[Event]) -> Iterator[Figure]:
+    means = {key: statistics.mean(row[key] for row in times.values()) for key in next(iter(times.values()))}
+    figure = partial(Figure, what=f"{name}: mean without reuse", value=means["coterie"], unit="s")
+    yield figure(goal=TIMES_LIMIT_MAX * means["limit"], floor=means["limit"], floor_is="a warm directory")
+    if "act" in means:
+        yield figure(goal=means["act"], floor=means["act"], floor_is="act on the host")
+    merges = [event for event in times if event.name == "push"]
+    reused_s = [times[event]["reuse"] for event in merges if event in reused]
+    note = "a merge runs if the default branch lacks its cache"
+    yield Figure(what=f"{name}: merges that ran no job", value=len(reused_s), unit=f"of {len(merges)}", note=note)
+    assert reused_s, "no merge was reused: see docs/reuse.md for the jobs that always run"
+    yield Figure(what=f"{name}: slowest of those", value=max(reused_s), unit="s", goal=REUSED_MERGE_S_MAX)
+
+
+def replay(project: Path, count: int) -> Iterator[Figure]:
+    [job] = yaml.safe_load((project / "replay.yml").read_text())["jobs"].values()
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coterie-bench-")))
+        tree, warm, reused = WorkTree.create(folder / "tree"), WorkTree(folder / "warm"), set[Event]()
+        events = list(build_events(tree, project, job, count))
+        tree.git("worktree", "add", "--quiet", "--detach", str(warm.directory), events[0].commit)
+        timers: dict[str, Timer] = {
+            "limit": partial(time_limit, warm, [step["run"] for step in job["steps"] if "run" in step]),
+            **({"act": partial(time_act, tree, folder / "act")} if shutil.which(ACT) else {}),
+            "coterie": stack.enter_context(serve_coterie(tree, folder / "plain")),
+            "reuse": stack.enter_context(serve_coterie(tree, folder / "reuse", reused)),
+        }
+        times: dict[Event, dict[str, float]] = {}
+        for number, event in enumerate(events, 1):
+            times[event] = {name: timer(event) for name, timer in timers.items()}
+            progress = ", ".join(f"{name} {seconds:.2f} s" for name, seconds in times[event].items())
+            print(f"{project.name} {number}/{len(events)} {event.name}: {progress}", file=sys.stderr)
+    del times[events[0]]  # it fills the caches
+    yield from report(project.name, times, reused)
+
+
+def measure(effort: Effort) -> Iterator[Figure]:
+    if not (projects := os.environ.get("REPLAY_PROJECTS")):
+        sys.exit("set REPLAY_PROJECTS to the clones to replay: see docs/measuring.md")
+    for project in projects.split(":"):
+        yield from replay(Path(project).resolve(), PULL_REQUESTS[effort])
+
+
+if __name__ == "__main__":
+    main(measure)
