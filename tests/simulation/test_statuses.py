@@ -10,7 +10,7 @@ from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.duties import RepositoryDuty
 from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, RETRY_S_MAX, Reconciler
-from coterie.forge.reporting.reporter import RECENT_MS, CommitReporter
+from coterie.forge.reporting.reporter import RECENT_MS, TICK_S, CommitReporter
 from coterie.forge.sync.added_poller import POLLERS, READY
 from coterie.peer.peer import Peer
 from coterie_protocols.scheduling.repositories import build_topic
@@ -33,6 +33,23 @@ from support.nightly import mark_nightly
 @pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 4))])
 def test_statuses_converge_despite_random_faults(seed: int) -> None:
     simulate_statuses(seed)
+
+
+def test_the_end_of_a_run_is_reported_without_waiting_for_the_next_tick() -> None:
+    world = ReportingSwarm(0, fail_share=0)
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        runs = world.founder.replica.runs
+        for count in range(1, 5):
+            with world.founder.peer.changes.watch() as changes:
+                sha = world.push()
+                while sum(map(runs.has_ended, runs.workflow_runs)) < count:
+                    await changes.wait()
+            await trio.sleep(TICK_S / 4)
+            assert set(world.forge.get_states(sha).values()) == {"success"}
+
+    world.swarm.run(scene)
 
 
 def overwrite_a_result(ending: str) -> None:

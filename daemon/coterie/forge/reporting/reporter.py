@@ -32,6 +32,8 @@ from coterie_protocols.scheduling.run import Run
 
 TICK_S: Final = 2.0
 """The interval at which the reporter looks at the clock and the election. It coalesces bursts of changes."""
+RESULT_DELAY_S: Final = 0.1
+"""The same for the end of a run, which someone may be waiting for."""
 STALL_S: Final = 10.0
 """How long an attempt may make no progress before this member counts as failing. The attempt itself continues."""
 TASK_WAIT_S: Final = 20.0
@@ -104,11 +106,26 @@ class CommitReporter:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._reconcile_forever, work)
                 nursery.start_soon(self._hold_task_forever, turns)
+                changed: Iterable[RunId | None] = ()
                 while True:
-                    self._tick(changes.take(len(changes.pending)))
+                    self._tick(changed)
                     self._ticks.notify()
                     await self._publish()
-                    await trio.sleep(TICK_S)
+                    changed = await self._wait_for_tick(changes)
+
+    async def _wait_for_tick(self, changes: Watcher[RunId | None]) -> Iterable[RunId | None]:
+        """Wait for TICK_S, or until a run that this member reports has ended. Return the runs that have changed."""
+        changed: list[RunId | None] = []
+        with trio.move_on_after(TICK_S):
+            if not self.is_active:
+                await trio.sleep_forever()
+            while True:
+                await changes.wait()
+                await trio.sleep(RESULT_DELAY_S)
+                changed += (batch := changes.take(len(changes.pending)))
+                if any(map(self.peer.replica.runs.has_ended, filter(self._find_commit, self._get_runs(batch)))):
+                    break
+        return dict.fromkeys((*changed, *changes.take(len(changes.pending))))
 
     # -- whose turn it is -------------------------------------------------------------------------------------------
 
@@ -193,15 +210,23 @@ class CommitReporter:
         if is_takeover or self._scanned[0] is not replica.runs.epoch or self._scanned[1] != inputs:
             self._scanned = replica.runs.epoch, inputs
             self._reconciler.retain(self._track(replica.runs.all, since_ms, is_urgent=False))
-        self._track(filter(None, map(replica.runs.get, filter(None, changed))), since_ms, is_urgent=True)
+        self._track(self._get_runs(changed), since_ms, is_urgent=True)
+
+    def _get_runs(self, changed: Iterable[RunId | None]) -> Iterable[Run]:
+        return filter(None, map(self.peer.replica.runs.get, filter(None, changed)))
+
+    def _find_commit(self, run: Run) -> Commit | None:
+        """Return the commit of a run if this reporter's duty covers it."""
+        replica = self.peer.replica
+        commit = find_commit(run, replica.runs, replica.coterie.repositories)
+        return commit if commit is not None and self.duty.covers(commit) else None
 
     def _track(self, runs: Iterable[Run], since_ms: int, *, is_urgent: bool) -> set[Commit]:
         replica, commits = self.peer.replica, set[Commit]()
         for run in runs:
             if run.origin is None or get_ended_ms(run, replica.runs) < since_ms:
                 continue
-            commit = find_commit(run, replica.runs, replica.coterie.repositories)
-            if commit is not None and self.duty.covers(commit):
+            if (commit := self._find_commit(run)) is not None:
                 self._reconciler.track(commit, run.id, is_urgent=is_urgent)
                 commits.add(commit)
         return commits
