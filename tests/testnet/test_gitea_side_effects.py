@@ -7,7 +7,7 @@ import pytest
 from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.cluster.workflow_modes import write_modes
 from coterie.forge.api import PAGE_ITEMS
-from coterie.forge.repositories import job_pushes
+from coterie.forge.repositories import forge_queries, job_pushes
 from coterie.source.git.changes import NULL_SHA
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until
@@ -94,6 +94,33 @@ async def test_a_job_gains_nothing_from_a_draft_or_a_scheduled_merge(tmp_path, m
             assert "cancel that first" in (await job.call_api("PATCH", f"{API}/pulls/{number}", {"base": "a"})).text
             gitea.request("DELETE", f"{API}/pulls/{number}/merge")
             assert (await job.call_api("POST", f"{API}/contents/b", file)).is_success
+
+
+async def test_a_job_cannot_hide_a_scheduled_merge(tmp_path, monkeypatch):
+    with serve_gitea() as gitea:
+        work = gitea.create_repository("app", tmp_path / "work")
+        work.commit({"a": "0"})
+        work.git("checkout", "--quiet", "-b", "fix")
+        work.commit({"a": "1"})
+        work.git("push", "--quiet", "origin", "main", "fix", "fix:other")
+        gitea.request("POST", f"{API}/branch_protections", {"rule_name": "main", "required_approvals": 1})
+        number = gitea.open_pull_request("acme/app", "fix")
+        pull, issue = f"{API}/pulls/{number}", f"{API}/issues/{number}"
+        gitea.request("POST", f"{pull}/reviews", {"event": "COMMENT", "comments": [{"path": "a", "body": "Hidden"}]})
+        until(lambda: gitea.request("GET", pull)["mergeable"], bool, 30)
+        gitea.request("POST", f"{pull}/merge", {"Do": "merge", "merge_when_checks_succeed": True})
+        gitea.open_pull_request("acme/app", "other")
+        monkeypatch.setitem(PAGE_ITEMS, "gitea", 1)
+        monkeypatch.setattr(forge_queries, "OPEN_PULL_REQUESTS_MAX", 1)
+        async with open_gitea_job(gitea, tmp_path, "acme/app", WRITE) as job:
+            answers = [await job.call_api("POST", f"{API}/contents/b", {"branch": "fix", "content": "MQ=="})]
+            assert (await job.call_api("PATCH", pull, {"state": "open", "title": "Still open"})).is_success
+            for path in (pull, issue):
+                assert (await job.call_api("PATCH", path, {"state": "closed"})).is_success
+                answers.append(await job.call_api("PATCH", path, {"state": "open"}))
+            assert ["is set to merge automatically" in answer.text for answer in answers] == [True] * 3
+            gitea.request("DELETE", f"{pull}/merge")
+            assert (await job.call_api("PATCH", pull, {"state": "open"})).json()["state"] == "open"
 
 
 @pytest.mark.nightly

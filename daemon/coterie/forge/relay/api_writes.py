@@ -27,7 +27,12 @@ from coterie.forge.relay.ref_names import (
     resembles_commit,
 )
 from coterie.forge.relay.ref_rules import WORKFLOWS_DENIED, RefRules
-from coterie.forge.relay.side_effects import reject_empty_pull_request, reject_retargeted_merge, wait_for_tag
+from coterie.forge.relay.side_effects import (
+    check_reopening,
+    reject_empty_pull_request,
+    reject_retargeted_merge,
+    wait_for_tag,
+)
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 Fields = Mapping[str, Any]
@@ -67,6 +72,8 @@ class WriteChecker:
                     require_plain_name(ref.removeprefix(TAG if ref.startswith(TAG) else BRANCH), "ref")
                 if path != "/issues":
                     await authorize_issue_write(self.rules, path, fields)
+                if (number := path.removeprefix("/issues/")).isdecimal():
+                    return await check_reopening(self.rules, int(number), fields)
             case _:
                 pass
         return fields
@@ -168,14 +175,14 @@ class WriteChecker:
         return checked
 
     async def _check_edit(self, path: str, fields: Fields) -> Fields:
-        checked = self._check_base(fields)
+        checked, number = self._check_base(fields), int(path.rpartition("/")[2])
         if base := _get_text(checked, "base"):
             stored = await self._fetch(path)
             if base != get_string_at(stored, "base", "ref"):
                 deny_to_dependabot(self.rules.grant, "change the base of a pull request")
-                await reject_retargeted_merge(self.rules, int(path.rpartition("/")[2]))
+                await reject_retargeted_merge(self.rules, number)
                 await reject_empty_pull_request(self.rules, base, get_string_at(stored, "head", "sha"))
-        return checked
+        return await check_reopening(self.rules, number, checked)
 
     def _check_base(self, fields: Fields) -> Fields:
         if not (base := _get_text(fields, "base")):

@@ -12,7 +12,7 @@ from wcmatch import glob
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.gitea_patterns import matches_glob, matches_tag_pattern
 from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.repositories.forge_queries import list_pull_requests
+from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.responses import ApiError, RateLimited
 
@@ -59,12 +59,21 @@ async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) ->
     return False
 
 
+async def list_open_pull_requests(api: GitHubApi, full_name: str) -> list[Document]:
+    """Return all open pull requests, because a job could displace one from a poller's list. May raise ApiError."""
+
+    async def list_pulls() -> list[Document]:
+        return await api.list_all(f"/repos/{full_name}/pulls", dict, params={"state": "open"})
+
+    return await fetch_optional(api, full_name, list_pulls) or []
+
+
 async def find_auto_merge(api: GitHubApi, full_name: str, branch: str) -> int | None:
     """Return an open pull request from a branch that Gitea or Forgejo will merge by itself, whatever is pushed to it.
 
     Raise ApiError on failure.
     """
-    for pull in () if api.host.kind == "github" else await list_pull_requests(api, full_name) or ():
+    for pull in () if api.host.kind == "github" else await list_open_pull_requests(api, full_name):
         is_affected = pull["state"] == "open" and not is_from_fork(pull) and get_head_branch(pull) == branch
         if is_affected and await has_auto_merge(api, full_name, int(pull["number"])):
             return int(pull["number"])
@@ -75,14 +84,20 @@ async def has_auto_merge(api: GitHubApi, full_name: str, number: int) -> bool:
     """Return whether Gitea or Forgejo will merge a pull request by itself. Raise ApiError on failure.
 
     Only the timeline shows this, and its pages have no links. One that is too long counts as a yes.
+    Gitea removes review comments after paging, so an empty page may not be the end. Without `page`, it sends every
+    event. The pages are still read, in case a server answers that request with only the first one.
     """
-    timeline, is_enabled = f"/repos/{full_name}/issues/{number}/timeline", False
+
+    async def list_types(params: Mapping[str, int]) -> list[str]:
+        with (await api.get(f"/repos/{full_name}/issues/{number}/timeline", params)).read() as events:
+            return [str(event["type"]) for event in events or ()]
+
+    paged: list[str] = []
     for page in range(1, TIMELINE_PAGES_MAX + 1):
-        with (await api.get(timeline, {"page": page, "limit": PAGE_ITEMS[api.host.kind]})).read() as events:
-            if not events:
-                return is_enabled
-            for event in events:
-                is_enabled = _AUTO_MERGE_STATES.get(event["type"], is_enabled)
+        if not (types := await list_types({"page": page, "limit": PAGE_ITEMS[api.host.kind]})):
+            timeline = max(await list_types({}), paged, key=len)
+            return next((_AUTO_MERGE_STATES[name] for name in reversed(timeline) if name in _AUTO_MERGE_STATES), False)
+        paged += types
     return True
 
 

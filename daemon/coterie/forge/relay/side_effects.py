@@ -14,11 +14,11 @@ import trio
 from coterie.cluster.repository_records import build_tag_push_key
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.protection import fetch_optional, has_auto_merge
+from coterie.forge.relay.protection import fetch_optional, has_auto_merge, list_open_pull_requests
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_names import BRANCH, TAG
 from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.repositories.forge_queries import list_pull_requests
+from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.repositories.pushers import PusherFinder
 from coterie.source.git.changes import NULL_SHA
@@ -80,6 +80,23 @@ async def reject_retargeted_merge(rules: RefRules, number: int) -> None:
         raise RelayError(f"pull request #{number} is set to merge automatically; to change its base, cancel that first")
 
 
+async def check_reopening(rules: RefRules, number: int, fields: Document) -> Document:
+    """Return the fields to forward for an edit of an issue or pull request. Raise RelayError or ApiError.
+
+    A closed pull request keeps its auto-merge, and a job may have pushed to its branch since.
+    """
+    host, full_name = rules.grant.host, rules.grant.repository.full_name
+    if host is None or host.kind == "github" or fields.get("state") in (None, "closed"):
+        return fields
+    api = rules.create_api()
+    item = (await api.get(f"/repos/{full_name}/issues/{number}")).json_object()
+    if not item.get("pull_request") or not await has_auto_merge(api, full_name, number):
+        return fields
+    if item.get("state") != "open":
+        raise RelayError(f"pull request #{number} is set to merge automatically, so only a person can reopen it")
+    return {key: value for key, value in fields.items() if key != "state"}  # the job could close it in the meantime
+
+
 async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
     """Deny a push after which the forge would mark a pull request as merged, because its base has all its commits.
 
@@ -93,7 +110,7 @@ async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], co
     api = rules.create_api()
     if not resets or not (await api.get(f"/repos/{full_name}")).json_object().get("autodetect_manual_merge"):
         return
-    for pull in await list_pull_requests(api, full_name) or ():
+    for pull in await list_open_pull_requests(api, full_name):
         head = "" if pull["state"] != "open" or is_from_fork(pull) else resets.get(BRANCH + get_head_branch(pull), "")
         if head and await copy.has_update(RefUpdate(BRANCH + pull["base"]["ref"], "", head)):
             raise RelayError(
