@@ -16,7 +16,7 @@ RULES_V2: Final = 2
 RULES_V3: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
 RULES_V4: Final = 4
-"""The first version under which a schedule or pruning justifies only the cancels that it can require."""
+"""The first version that limits the cancels for schedules and pruning, and counts one final run per trigger key."""
 
 
 TaskRole = Literal["", "nested", "open", "lock", "close"]

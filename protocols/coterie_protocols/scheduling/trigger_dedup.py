@@ -4,9 +4,9 @@ Partitioned peers may each start a run. Once they see each other's runs, they al
 beats an unfinished one, so that completed work is not repeated. Ties go to the least (Lamport time, run id). The
 remaining tasks of the other runs are cancelled.
 
-Quorum decisions come first: a run with a granted task wins, and a final run keeps the role with which it was sealed.
-Among the runs that name transitions, only the voters choose (see `chains`). Any submitter can name a trigger
-key, so a poller's run that names transitions competes only with the runs of other pollers.
+Quorum decisions come first: a run with a granted task wins, and a final run keeps the role with which it was sealed,
+unless two were sealed as winners. Among the runs that name transitions, only the voters choose (see `chains`). Any
+submitter can name a trigger key, so a poller's run that names transitions competes only with the runs of other pollers.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,6 +14,7 @@ from collections.abc import Set as AbstractSet
 
 from coterie_protocols.clock.horizon import Horizon
 from coterie_protocols.clock.ops import RunId, TriggerKey
+from coterie_protocols.clock.submission import RULES_V4
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import EVENT_LOST
 from coterie_protocols.scheduling.chains import TransitionState
@@ -88,7 +89,8 @@ class TriggerDeduplicator:
         changed: set[RunId] = set()
         for competitor in competitors:
             if (seal := competitor.get_decisions(authority).seal) is not None:
-                reason = seal.invalidation
+                is_second = winner is not None and _is_second_winner(competitor, winner, authority)
+                reason = seal.invalidation or (duplicate_reason if is_second else "")
             elif competitor in lost:
                 reason = duplicate_reason
             elif winner is None or competitor not in authorized:
@@ -102,6 +104,17 @@ class TriggerDeduplicator:
                 competitor.invalidation = reason
                 changed.add(competitor.id)
         return changed
+
+
+def _is_second_winner(final: Run, winner: Run, authority: Authority) -> bool:
+    """Return whether a final run is a duplicate although its seal does not say so. Its result stays.
+
+    Runs without protected tasks have their own sequences, so two proposers can each seal a winner as a partition heals.
+    """
+    if final is winner or final.submission is None or final.submission.op.rules < RULES_V4:
+        return False
+    seal = winner.get_decisions(authority).seal
+    return final.sequence == final.id and not _has_forge_order(final) and seal is not None and not seal.invalidation
 
 
 def _is_by_poller(run: Run, authority: Authority) -> bool:
