@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Expression, Index, Node, walk
@@ -14,29 +15,32 @@ _VARIABLE: Final = re.compile(
     r"|RUN_(?:ID|NUMBER|ATTEMPT)|WORKFLOW_(?:REF|SHA))\b"
 )
 """The default variables that differ between two runs of one workflow."""
-# These use atomic groups, because possessive quantifiers on groups match wrongly in early releases of Python 3.11.
-ARGUMENT_GAP: Final = r"""(?>(?:[,\[]\s*+|\\\r?\n|[ \t"'])+)"""
+ARGUMENT_GAP: Final = r"""(?:[,\[\\]\r?\n|[ \t"',\[]){1,80}"""
 """The pattern of what separates two arguments, in a shell command or in a list of strings."""
-_GIT_VALUE: Final = r"""(?>(?:(?<=["'])[^"'\n]{1,200})?(?:="[^"\n]{0,200}"|='[^'\n]{0,200}'|(?!["'],)\S){0,200})"""
-_GIT_OPTION: Final = rf"(?:(?:-[Cc]|--git-dir|--work-tree){ARGUMENT_GAP}|-){_GIT_VALUE}"
+_ARGUMENTS: Final = r"(?:[,\[\\]\r?\n|[^\r\n;&|]){0,300}"
+_GIT_OPTIONS: Final = rf"""-{_ARGUMENTS}[\s"',]"""
+"""Everything up to some later argument, because the value of an option can contain spaces."""
 _GIT_COMMANDS: Final = (
     r"(?:archive|blame|branch|bundle|cat-file|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"
     r"|merge-base|name-rev|rev-list|show|symbolic-ref|tag|verify-commit|whatchanged)\b",
-    r"rev-parse\b(?! --(?:show-toplevel|git-dir|is-inside-work-tree) *+(?:[)`;&|>\n]|$))",
-    r"status(?: *+(?:[)`>]|\|(?!\|))|[^\n;&|]{0,200}(?:-s?bs?|--branch)\b)",
-    r"[a-z][^\n;&|]{0,200}\b(?:origin|refs)/",
+    r"rev-parse\b(?! --(?:show-toplevel|git-dir|is-inside-work-tree) *(?:[)`;&|>\n]|$))",
+    r"status(?: *(?:[)`>]|\|(?!\|))|[^\n;&|]{0,200}(?:-s?bs?|--branch)\b)",
 )
 """The commands whose results depend on the commit or the ref, and not only on the tree."""
+_GIT_CALL: Final = re.compile(f"git{ARGUMENT_GAP}")
+GIT_CALLS_MAX: Final = 2000
+"""A program with more would take too long to search, and is assumed to read everything."""
 _OTHER_MENTIONS: Final = {
     ("runner.name",): re.compile(r"RUNNER_NAME\b"),
     ("github.run_id",): re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
     ("github.sha", "github.ref"): re.compile(
         rf"git(?:/(?:(?:FETCH_)?HEAD|logs|(?:packed-)?refs|shallow)\b"
-        rf"|{ARGUMENT_GAP}(?>(?:{_GIT_OPTION}{ARGUMENT_GAP}){{0,8}})(?:{'|'.join(_GIT_COMMANDS)}))"
+        rf"|{ARGUMENT_GAP}(?:{_GIT_OPTIONS})?(?:{'|'.join(_GIT_COMMANDS)})"
+        rf"|{ARGUMENT_GAP}[a-z-]{_ARGUMENTS}\b(?:origin|refs)/)"
     ),
 }
 _ANY_VARIABLE: Final = re.compile(
-    r"GITHUB_(?![A-Z])|(?:^|[;&(`!{]|\b(?:if|then|else|do) )[ \t]{0,80}+(?:print)?env(?: -0)? *+[|>)`]", re.MULTILINE
+    r"GITHUB_(?![A-Z])|(?:^|[;&(`!{]|\b(?:if|then|else|do) )[ \t]{0,80}(?:print)?env(?: -0)? *[|>)`]", re.MULTILINE
 )
 """A computed name, or a command that passes on the whole environment."""
 
@@ -61,6 +65,8 @@ def _get_key(index: Node) -> str:
 
 def find_program_paths(text: str) -> set[str]:
     """Return the paths whose values a script or program appears to read from default variables, or from Git."""
+    if any(islice(_GIT_CALL.finditer(text), GIT_CALLS_MAX, None)):
+        return {"github", "runner"}
     variables = {f"github.{name.lower()}" for name in _VARIABLE.findall(text)}
     return variables | {path for paths, pattern in _OTHER_MENTIONS.items() if pattern.search(text) for path in paths}
 

@@ -272,6 +272,7 @@ async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, c
         "env | grep main",
         "true; printenv > build-info",
         "name=GITHUB_$suffix",
+        pytest.param("git -" * 10_000, id="too many calls to search"),
     ],
 )
 def test_other_ways_to_read_the_ref(script: str) -> None:

@@ -26,7 +26,7 @@ _HEREDOC_PODMAN: Final = (4, 8)
 _LINK_PODMAN: Final = (5, 6)
 _OWN_USER: Final = re.compile(r"(?:^| )(?:-u ?|--user[ =])\$(?:\(\)|\{?UID\b)")
 """The words of a command have `$()` in place of `$(id -u)`."""
-_BIND_MOUNT: Final = re.compile(r"(?:^| )(?:(?:-v ?|--volume[ =])[$./~]\S*+(?<!:ro)|--mount[ =]\S*type=bind)")
+_BIND_MOUNT: Final = re.compile(r"(?:^| )(?:(?:-v ?|--volume[ =])[$./~]\S*(?<!:ro)(?!\S)|--mount[ =]\S*type=bind)")
 
 
 def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFiles) -> Iterator[Obstacle]:

@@ -26,7 +26,8 @@ _LIST_OPTIONS: Final = (
     "--utc",
 )
 _LINE: Final = re.compile(
-    rb"block (\d+): (.)(\S+) +(\S+) +\S+ +\S+ +\S+ +((?>(?:[^ \\\n]++|\\.)+))(?: (?:->|link to) (.*))?\n", re.DOTALL
+    rb"block (\d+): (.)(\S+) +(\S+) +\S+ +\S+ +\S+ +((?=[^ \n])[^ \\\n]*(?:\\.[^ \\\n]*)*)(?: (?:->|link to) (.*))?\n",
+    re.DOTALL,
 )
 """A line of the listing: position, type, mode, owner, size, date, time and name. Spaces in names are escaped."""
 _END_LINE: Final = re.compile(rb"block \d+: \*\* (?:Block of NULs|End of File) \*\*\n")
