@@ -288,7 +288,7 @@ class Replica:
         self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.issuer_key)
         self.transitions = TransitionQueries(self.state, self._versions)
         self.finality = FinalityQueries(self.scheduler, self._finalizer)
-        self.capacity = CapacityQueries(self.scheduler)
+        self.capacity = CapacityQueries(self.scheduler, stored)
         self.local = LocalQueries(self.me, self.state, self.scheduler, self.duplicate_detector)
         self.log = LogQueries(self.clock, self.state, self._pruner)
         self.persistence = Persistence(

@@ -165,14 +165,22 @@ class MembershipService:
     def get_drain_status(self, name: str) -> DrainView:
         """Return the drain state and unfinished claims of a member, or of this machine if `name` is empty."""
         member = find_member(self._replica, name) if name else self._replica.me
-        held = tuple(
-            HeldTaskView(run.id, run.submission.op.workflow, task)
+        tasks = [
+            (run.id, task)
             for run in self._replica.runs.unfinished
-            if run.submission is not None and not is_singleton_task(run.submission.op)
             for task in run.specs
             if (state := self._replica.runs.get_task_state(run, task)).phase == "claimed"
             and state.claim is not None
             and state.claim.author == member
+        ]
+        # A job in its grace period can outlive its run.
+        tasks += [(claim.op.run, claim.op.task) for claim in self._replica.capacity.list_held_claims(member)]
+        held = tuple(
+            HeldTaskView(run_id, found.submission.op.workflow, task)
+            for run_id, task in dict.fromkeys(tasks)
+            if (found := self._replica.runs.get(run_id)) is not None
+            and found.submission is not None
+            and not is_singleton_task(found.submission.op)
         )
         is_draining = self._replica.capacity.is_draining(member)
         return DrainView(member, self._replica.members.get_name(member), is_draining, held)

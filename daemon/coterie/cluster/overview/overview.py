@@ -37,6 +37,8 @@ from coterie.cluster.overview.views import (
 )
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.views import JobView, RunView
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
 
 JOBS_SHOWN: Final = 100
@@ -151,6 +153,8 @@ class OverviewService:
         runs = await self._rows.build_views([*started, *reversed(queued)][:RUNS_INSPECTED_MAX])
         uninspected = len(started) + len(queued) - len(runs)
         running = [self._build_job_row(run, job) for run in runs for job in run.jobs if job.status == "running"]
+        listed = {(row.run, row.job) for row in running}
+        running += [row for row in await self._build_stopping_rows() if (row.run, row.job) not in listed]
         inputs = await self._fetch_inputs_to_approve(runs)
         waiting = [
             self._build_job_row(run, job, inputs.get(run.run)) for run in runs for job in find_blocked_jobs(run.jobs)
@@ -181,6 +185,20 @@ class OverviewService:
             },
             again_s=self._get_retry_delay(rows),
         )
+
+    async def _build_stopping_rows(self) -> list[JobRow]:
+        """Return the cancelled jobs that still occupy their machines, with the reason in place of the step."""
+        if not (claims := self._replica.capacity.find_stopping_tasks()):
+            return []
+        ids = {run_id for run_id, _ in claims}
+        rows: list[JobRow] = []
+        for run in await self._rows.build_views([entry for entry in self._index.iter_newest() if entry.run.id in ids]):
+            for job in run.jobs:
+                if claim := claims.get((RunId(run.run), job.id)):
+                    started_at = format_rfc3339(claim.header.time_ms)
+                    stopping = replace(job, status="running", peer=claim.author, started_at=started_at, step=job.reason)
+                    rows.append(self._build_job_row(run, stopping))
+        return rows
 
     async def _fetch_inputs_to_approve(self, runs: Iterable[RunView]) -> dict[str, Mapping[str, str] | None]:
         """Return the inputs of the runs that wait for this machine's approval, by ID."""

@@ -3,7 +3,8 @@
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from coterie_protocols.clock.ops import RunId, TaskSpec
+from coterie_protocols.clock.event_graph import EventReader
+from coterie_protocols.clock.ops import Claim, RunId, TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy, TaskFacts
 from coterie_protocols.resources import MachineStatus, Resources
@@ -11,6 +12,7 @@ from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.workers import Tags
 from coterie_protocols.sync.messages import MemberUsage
 
@@ -20,6 +22,7 @@ class CapacityQueries:
     """The labels, slots, policies and limits of the members, as far as this peer knows them."""
 
     _scheduler: Scheduler
+    _stored: EventReader
 
     def get_labels(self, peer: PeerId) -> frozenset[str]:
         """Return the labels of a member in lower case."""
@@ -52,6 +55,39 @@ class CapacityQueries:
     def count_free_slots(self) -> dict[PeerId, int]:
         """Return the slots of each member minus its open claims."""
         return self._scheduler.claimer.count_free_slots()
+
+    def list_held_claims(self, peer: PeerId) -> list[ClaimRecord]:
+        """Return the claims that an online member holds, including those whose tasks are in their grace period.
+
+        For other members, this reads the last heartbeat, which lists at most `ANNOUNCED_CLAIMS_MAX` claims. The log is
+        not enough: a cancelled task can stay claimed forever if its daemon was killed.
+        """
+        scheduler, state = self._scheduler, self._scheduler.state
+        if peer == scheduler.me:
+            return [held.claim for held in scheduler.held.values()]
+        announcement = scheduler.presence.get_status(peer).announcement
+        if announcement is None or not scheduler.presence.is_alive(peer):
+            return []
+        return [
+            claim
+            for cid in dict.fromkeys(announcement.claims)
+            if (event := self._stored.event(cid)) is not None and event.header.author == peer
+            for op in event.ops
+            if isinstance(op, Claim) and (run := state.run(op.run)) is not None and op.task in run.specs
+            for claim in run.get_claims(op.task)
+            if claim.cid == cid and not any(run.get_claim_outcome(claim, state.authority))
+        ]
+
+    def find_stopping_tasks(self) -> dict[TaskKey, ClaimRecord]:
+        """Return the tasks that count as ended, but that their machines are still stopping."""
+        state = self._scheduler.state
+        return {
+            (run.id, claim.op.task): claim
+            for peer in state.members
+            for claim in self.list_held_claims(peer)
+            if (run := state.run(claim.op.run)) is not None and claim.op.task in run.specs
+            if (view := run.get_view(claim.op.task, state.authority)).status is not None and view.done is None
+        }
 
     def is_draining(self, peer: PeerId) -> bool:
         """Return whether a member has stopped claiming tasks, because of a drain or a duplicate identity."""

@@ -1,13 +1,14 @@
 """Finds the jobs of a run that have changed an environment, or may have."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import Status
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
 from coterie_protocols.scheduling.task import DoneRecord
@@ -44,11 +45,13 @@ def may_have_deployments(run: Run, runs: RunQueries) -> bool:
     return any(spec.environment for spec in run.specs.values()) or any(report.environment for report in reports)
 
 
-def list_deployed_jobs(entry: IndexEntry, runs: RunQueries) -> list[DeployedJob]:
+def list_deployed_jobs(entry: IndexEntry, runs: RunQueries, stopping: Container[TaskKey]) -> list[DeployedJob]:
     """Return the deployments that a run has made itself, and not kept from an earlier one."""
     by_job = defaultdict[tuple[str, str], list[DeployedJob]](list)
     for spec in entry.run.specs.values():
-        for item in () if spec.deferred else _iter_task_deployments(entry, spec, runs):
+        if spec.deferred or (entry.run.id, spec.id) in stopping:
+            continue
+        for item in _iter_task_deployments(entry, spec, runs):
             record = item.done or runs.get_task_state(entry.run, spec.id).claim
             assert record is not None, "an interrupted task has a claim"
             position = runs.get_grant_position(entry.run, spec.id) or 0

@@ -87,13 +87,14 @@ def _compare(
 async def _find_deployments(sources: Sources, repository: str) -> dict[str, list[DeployedJob]]:
     """Return the deployments by environment, newest first."""
     found: list[DeployedJob] = []
+    stopping = sources.service.peer.replica.capacity.find_stopping_tasks()
     for entry in sources.iter_repository(repository):
         if entry.has_environment is None:  # the run's records have to be loaded
             await trio.lowlevel.checkpoint()
             entry.has_environment = may_have_deployments(entry.run, sources.runs)
         if entry.has_environment:
             await trio.lowlevel.checkpoint()
-            found += list_deployed_jobs(entry, sources.runs)
+            found += list_deployed_jobs(entry, sources.runs, stopping)
     by_environment = defaultdict[str, list[DeployedJob]](list)
     for deployment in sorted(found, key=lambda item: (-item.lamport, -item.ended_ms)):
         by_environment[deployment.environment].append(deployment)
