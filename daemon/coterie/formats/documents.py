@@ -474,7 +474,7 @@ class RunRowDocument(TypedDict):
     person: NotRequired[str]
     inputs: NotRequired[dict[str, str] | None]
     breakage: NotRequired[BreakageDocument | None]
-    overtaken_reason: NotRequired[str]
+    obsolete_reason: NotRequired[str]
     cancelled_by: NotRequired[str]
     cancelled_at: NotRequired[str | None]
     shown_jobs: NotRequired[dict[str, int] | None]

@@ -14,6 +14,7 @@ from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling import deployment_order
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
@@ -85,3 +86,57 @@ async def test_an_approval_predicts_the_cancellation(tmp_path: Path, monkeypatch
         rerun = await node.service.rerun(old, RerunRequest(failed=True))
         assert "may roll it back" in rerun.warnings[-1]
         assert "live is at" in await describe(rerun.run)
+
+
+async def submit_matrix(node: ServiceHarness) -> str:
+    text = """
+on: push
+jobs:
+  ship:
+    runs-on: ubuntu-latest
+    strategy: {matrix: {e: [live, test]}}
+    environment: ${{ matrix.e }}
+    steps: [{run: 'true'}]
+"""
+    git = RunMetadata(origin="a/b", ref="refs/heads/main")
+    return (await node.service.submit(SubmitRequest("ci.yml", text, "push", git=git))).run
+
+
+async def test_the_gate_of_a_matrix_job_is_overtaken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deployment_order, "_get_order", lambda run, _: ForgeOrder("main", run.origin.seq))
+    async with start(tmp_path, key(1).peer_id) as node:
+        node.service.environments.set(EnvironmentView("test", "", (), (), (), protected=True))
+        old, new = await submit_matrix(node), await submit_matrix(node)
+        await node.service.approve(new, None, False, "")
+        await node.wait_for_status(new, "success")
+        [pending] = (await OverviewService(node.service).list_pending_deployments(old)).environments
+        assert pending.overtaken_by == node.service.run(old).overtaken_by == new
+        await node.service.approve(old, None, False, "")
+        await node.wait_for_status(old, "cancelled")
+
+
+async def test_the_gate_of_a_matrix_job_is_named(tmp_path: Path) -> None:
+    async with start(tmp_path, key(1).peer_id) as node:
+        gate = node.service.run(await submit_matrix(node)).jobs[0]
+        assert (gate.id, gate.name) == ("ship (live) (...)", "ship (live) (approval gate)")
+
+
+async def test_the_rerun_of_a_duplicate_warns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with start(tmp_path) as node:
+        await node.wait_for_status(first := await submit(node), "success")
+        await node.wait_for_status(second := await submit(node), "success")
+        monkeypatch.setattr(
+            RunQueries, "find_counterpart", lambda runs, run: runs.get(first) if run.id == second else None
+        )
+        [warning] = (await node.service.rerun(second, RerunRequest())).warnings
+        assert f"duplicate of run {first[:12]}" in warning
+
+
+async def test_a_list_gives_the_reason_of_a_superseded_run(tmp_path: Path) -> None:
+    keys = "concurrency: {group: live, cancel-in-progress: true}"
+    async with start(tmp_path, key(1).peer_id) as node:
+        old, new = await submit(node, keys), await submit(node, keys)
+        await node.wait_for_status(old, "cancelled")
+        reason = describe_row(asdict(await OverviewService(node.service).get_row(old))).failure
+        assert reason.startswith("superseded by")
+        assert new in reason

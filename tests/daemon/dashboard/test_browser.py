@@ -127,10 +127,13 @@ def test_actions_follow_the_roles(
 
 
 @pytest.mark.parametrize("path", ["/runs", f"/runs/{RUN}"])
-def test_rerunning_an_overtaken_run_needs_confirmation(chromium: Browser, tmp_path: Path, path: str) -> None:
+@pytest.mark.parametrize(("field", "warning"), [("overtaken_by", "may roll it back"), ("duplicate_of", "may repeat")])
+def test_rerunning_an_obsolete_run_needs_confirmation(
+    chromium: Browser, tmp_path: Path, path: str, field: str, warning: str
+) -> None:
     daemon = FakeDaemon()
     run = make_run_view(RUN, "failure", (make_job_view("deploy", "failure"),))
-    daemon.run_views = {RUN: replace(run, ended_at=run.submitted_at, overtaken_by="b" * 26)}
+    daemon.run_views = {RUN: replace(run, ended_at=run.submitted_at, **{field: "b" * 26})}
     script = """
         let reruns = 0;
         await context.route(/rerun$/, () => {});
@@ -141,10 +144,12 @@ def test_rerunning_an_overtaken_run_needs_confirmation(chromium: Browser, tmp_pa
         await press(/^Rerun/);
         const text = await page.getByRole("dialog").innerText();
         await Promise.all([page.waitForRequest(/rerun$/), press(/^Yes, rerun/)]);
-        return [text.includes("may roll it back"), reruns];
+        return [text, reruns];
     """
     with serve_dashboard(daemon, tmp_path) as address:
-        assert chromium.visit(address(), script, path=path, allowed_errors=("/lines/",)) == [True, 1]
+        text, reruns = chromium.visit(address(), script, path=path, allowed_errors=("/lines/",))
+    assert warning in text
+    assert reruns == 1
 
 
 def test_run_page_shows_its_context_as_text_on_a_phone(

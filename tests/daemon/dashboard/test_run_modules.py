@@ -208,6 +208,21 @@ def test_jobs_are_shown_by_their_display_names(results: list[Any]) -> None:
     assert results[DISPLAY_NAMES] == ["Test (3.11)", "Test (3.12)", "Python 3.12", "Deploy", "e", "call (x) / unit (1)"]
 
 
+GATE_LABELS = register_script(
+    "run/jobnames.js",
+    "return [it.getMatrixTitle(argument), ...it.buildMatrixLabels(argument).values()];",
+    [
+        {**make_job("d"), "id": "d (eu) (...)", "name": "d (eu) (approval gate)"},
+        {**make_job("d"), "id": "d (us) (approval gate)", "name": "d (us)"},
+        make_job("d", cell="asia"),
+    ],
+)
+
+
+def test_the_gates_of_a_matrix_are_labelled_with_their_values(results: list[Any]) -> None:
+    assert results[GATE_LABELS] == ["d", "eu", "us", "asia"]
+
+
 def make_finished_job(name: str, started: str, ended: str, *needs: str) -> dict[str, object]:
     return make_job(name, *needs, started_at=f"2026-11-{started}Z", ended_at=f"2026-11-{ended}Z", kept_from=None)
 

@@ -72,7 +72,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
         f"{failure.get('job_name') or failure['job']}: {failure['message']}"
         if failure
-        else row.get("overtaken_reason", ""),
+        else row.get("obsolete_reason", ""),
     )
 
 

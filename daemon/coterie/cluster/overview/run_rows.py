@@ -21,7 +21,7 @@ from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import is_overtaken
+from coterie_protocols.results import is_overtaken, is_withdrawal
 from coterie_protocols.scheduling.run import Run
 
 CONCURRENT_FETCHES_MAX: Final = 8
@@ -119,9 +119,7 @@ class RunRowBuilder:
             commit_url=commit.url,
             pull_request_url=commit.pull_request_url,
             requested_by=self.name_requester(entry),
-            overtaken_reason=next(
-                (job.reason for job in run.jobs if job.status == "cancelled" and is_overtaken(job.reason)), ""
-            ),
+            obsolete_reason=_find_obsolete_reason(run),
             cancelled_by=self._replica.members.get_name(PeerId(run.cancelled_by)) if run.cancelled_by else "",
             cancelled_at=run.cancelled_at,
             person=run.person.login if run.person else "",
@@ -165,3 +163,8 @@ class RunRowBuilder:
     def build_view(self, run: Run) -> RunView:
         """Return the current view of a run."""
         return build_run_view(self._replica, run, self._service.peer.steps, trio.current_time())
+
+
+def _find_obsolete_reason(run: RunView) -> str:
+    reasons = (job.reason for job in run.jobs if job.status == "cancelled")
+    return next((reason for reason in reasons if is_overtaken(reason) or is_withdrawal(reason)), "")

@@ -100,8 +100,8 @@ class RunRow:
     """The inputs, including defaults. Null in lists, and while no reachable member has the run's plan."""
     breakage: BreakageView | None = None
     """Set for a failed run on a branch that has an earlier success. Run lists omit it."""
-    overtaken_reason: str = ""
-    """The reason of a job that was cancelled because a newer run had already started deploying."""
+    obsolete_reason: str = ""
+    """The reason of a job that a newer run overtook or superseded, or whose pull request was closed."""
     cancelled_by: str = ""
     """The name of the member that cancelled the run, even if that came too late to have an effect."""
     cancelled_at: str | None = None

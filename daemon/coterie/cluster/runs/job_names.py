@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.task_specs import strip_placeholder
+from coterie_protocols.workflow.task_specs import GATE_SUFFIX, strip_placeholder
 
 
 def name_task(run: Run, spec: TaskSpec) -> str:
@@ -17,10 +17,17 @@ def name_task(run: Run, spec: TaskSpec) -> str:
 def name_tasks(run: Run, specs: Sequence[TaskSpec]) -> dict[str, str]:
     """Return the name to show for each task, by ID. A name that several tasks share is followed by the ID."""
     names = {
-        spec.id: name_task(run, spec) if any(item.name for item in _list_path(run, spec)) else spec.id for spec in specs
+        spec.id: name_task(run, spec) if any(item.name for item in _list_path(run, spec)) else _format_id(spec)
+        for spec in specs
     }
     counts = Counter(names.values())
     return {id_: name if counts[name] == 1 or name == id_ else f"{name} [{id_}]" for id_, name in names.items()}
+
+
+def _format_id(spec: TaskSpec) -> str:
+    """Return a task's ID. The only placeholder that has matrix values is a gate, so its suffix is spelled out."""
+    job = strip_placeholder(spec.id)
+    return job + GATE_SUFFIX if spec.deferred and job not in (spec.id, spec.job) else spec.id
 
 
 def _list_path(run: Run, spec: TaskSpec) -> tuple[TaskSpec, ...]:

@@ -341,9 +341,13 @@ def _list_shared_secrets(submission: Submission, request: RerunRequest) -> dict[
 
 
 def list_rollback_warnings(run: Run, op: Submit, runs: RunQueries) -> list[str]:
-    """Warn if `op`, a rerun of `run`, repeats a protected job that a newer run has overtaken."""
+    """Warn if `op`, a rerun of `run`, may undo the deployment of a newer run or repeat that of its counterpart."""
     tasks = sorted(runs.select_tasks_to_rerun(run, op.rerun) if op.rerun else run.specs)
-    if (newer := runs.find_overtaking_run(run, tasks)) is None:
+    newer, counterpart = runs.find_overtaking_run(run, tasks), runs.find_counterpart(run)
+    if counterpart and newer in (None, counterpart.id):
+        other = counterpart.id[:RUN_CHARS_SHOWN]
+        return [f"this reruns a duplicate of run {other} and may repeat its jobs, including deployments"]
+    if newer is None:
         return []
     return [f"run {newer[:RUN_CHARS_SHOWN]} is newer and has already started deploying; this rerun may roll it back"]
 

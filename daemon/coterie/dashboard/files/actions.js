@@ -18,10 +18,13 @@ export async function rerun(run, scope = {}) {
   navigate(buildJobPath(newRun.run, scope.job));
 }
 
-/** A button that reruns a run, and asks first if that may roll back a newer deployment. `scope` is as in rerun. */
+/** A button that reruns a run, and asks first if that may repeat or roll back a deployment. `scope` is as in rerun. */
 export function RerunButton({ run, scope, kind, children }) {
   const fetchConfirmText = async () => {
-    const { overtaken_by: newer } = await get(buildApiPath(run));
+    const { overtaken_by: newer, duplicate_of: counterpart } = await get(buildApiPath(run));
+    if (counterpart && (!newer || newer === counterpart)) {
+      return `This is a duplicate of run ${shortenRunId(counterpart)}. A rerun may repeat its jobs, including deployments. Rerun anyway?`;
+    }
     return newer && `Run ${shortenRunId(newer)} is newer and has already started deploying. A rerun may roll it back. Rerun anyway?`;
   };
   return html`<${Button} kind=${kind} fetchConfirmText=${fetchConfirmText} onPress=${() => rerun(run, scope)}>${children}<//>`;

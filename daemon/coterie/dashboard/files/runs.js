@@ -97,7 +97,7 @@ function Row({ row, maySubmit }) {
       <a href=${buildJobPath(row.run)}><b>${row.workflow}</b></a> ${row.title === row.workflow ? null : row.title}
       ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
       ${row.cancelled_by && row.status === "success" ? html`<p class="quiet-text">cancelled too late by ${row.cancelled_by} <${RelativeTime} at=${row.cancelled_at} /></p>` : null}
-      ${row.overtaken_reason ? html`<p class="quiet-text">${row.overtaken_reason}</p>` : null}
+      ${row.obsolete_reason ? html`<p class="quiet-text">${row.obsolete_reason}</p>` : null}
       ${row.why ? html`<p class="quiet-text">${row.why}</p>` : null}
       ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
     </td>

@@ -1,7 +1,7 @@
 """Queries about runs and their tasks."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, Done, Release, Rerun, RunId, TaskSpec, TriggerKey
@@ -13,7 +13,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import requesters, reruns
-from coterie_protocols.scheduling.approval import Gate, get_approval, get_approver, get_pending_approvals
+from coterie_protocols.scheduling.approval import Gate, get_approval, get_approver, get_gate, get_pending_approvals
 from coterie_protocols.scheduling.attempts import describe_attempt
 from coterie_protocols.scheduling.proposals import iterate_newer_grants
 from coterie_protocols.scheduling.run import Run, RunStatus
@@ -215,7 +215,7 @@ class RunQueries:
         for spec in specs:
             # A deployment's `if` usually excludes other refs, such as those of pull requests.
             is_skipped = spec.conditional and self.get_task(run, spec.id).status == "skipped"
-            for grant in iterate_newer_grants(self._state, compared, spec):
+            for grant in iterate_newer_grants(self._state, compared, _resolve_environment(spec)):
                 other = self.get(grant.run)
                 is_same_ref = other and other.origin and run.origin and other.origin.ref == run.origin.ref
                 if (is_same_ref or not is_skipped) and (other is None or self.get_original(other).id != original.id):
@@ -318,6 +318,12 @@ class RunQueries:
 
 def _get_forge_order(run: Run) -> ForgeOrder | None:
     return run.submission.op.forge_order if run.submission else None
+
+
+def _resolve_environment(spec: TaskSpec) -> TaskSpec:
+    """Give a gate the environment of its job. It has none of its own if its matrix uses several protected ones."""
+    gate = None if spec.environment else get_gate(spec)
+    return replace(spec, environment=gate.environments[0]) if gate and len(gate.environments) == 1 else spec
 
 
 def _get_event_key(run: Run) -> TriggerKey | None:

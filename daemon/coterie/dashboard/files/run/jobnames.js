@@ -1,12 +1,13 @@
 // Pure functions that build short but distinct job names.
 
+const stripPlaceholder = (text) => text.replace(/ \((\.\.\.|approval gate)\)$/, "");
+
 /** Return whether a job is a placeholder for a matrix that cannot be expanded until its dependencies finish. */
 export const isUnexpanded = (job) => job.id === `${job.job} (...)`;
 
 /** Return the job with this ID, or else the placeholder that stands for it, or a job that has replaced this placeholder. */
 export function findJob(jobs, id) {
-  const strip = (text) => text.replace(/ \((\.\.\.|approval gate)\)$/, "");
-  return jobs.find((job) => job.id === id) ?? (id ? jobs.find((job) => strip(job.id) === strip(id) || `${job.job} (...)` === id) : undefined);
+  return jobs.find((job) => job.id === id) ?? (id ? jobs.find((job) => stripPlaceholder(job.id) === stripPlaceholder(id) || `${job.job} (...)` === id) : undefined);
 }
 
 /** Return a job's full display name. */
@@ -15,7 +16,7 @@ export const getFullName = (job) => (job.name && job.name !== job.id ? job.name 
 /** Return the name that the jobs of a matrix have before their values, or null if an expression names each of them. */
 export function getMatrixTitle(matrixJobs) {
   const titles = new Set(matrixJobs.map((job) => {
-    const [name, suffix] = [getFullName(job), job.id.slice(job.job.length)];
+    const [name, suffix] = [stripPlaceholder(getFullName(job)), stripPlaceholder(job.id).slice(job.job.length)];
     return /^ \(.*\)$/s.test(suffix) && name.endsWith(suffix) ? name.slice(0, -suffix.length) : null;
   }));
   return titles.size === 1 ? [...titles][0] : null;
@@ -25,7 +26,7 @@ export function getMatrixTitle(matrixJobs) {
 export function buildMatrixLabels(matrixJobs) {
   if (matrixJobs.some((job) => job.caller)) return new Map(matrixJobs.map((job) => [job, job.id.replace(`${job.caller} / `, "")]));
   if (getMatrixTitle(matrixJobs) === null) return new Map(matrixJobs.map((job) => [job, getFullName(job)]));
-  const values = matrixJobs.map((job) => job.id.slice(job.job.length + " (".length, -1).split(", "));
+  const values = matrixJobs.map((job) => stripPlaceholder(job.id).slice(job.job.length + " (".length, -1).split(", "));
   const columns = values[0].length;
   const isTable = values.every((row) => row.length === columns);
   const varies = (column) => !isTable || values.length === 1 || values.some((row) => row[column] !== values[0][column]);
