@@ -26,6 +26,7 @@ from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.workflow.task_specs import strip_placeholder
 
 LINES_MAX: Final = 8
 TESTS_MAX: Final = 5
@@ -90,7 +91,8 @@ class ChangeSummarizer:
         failed = find_decisive_failures(run) if change.result == "failed" else []
         waiting = [job for job in run.jobs if job.job == change.job and job.approvers]
         approvers = dict.fromkeys(peer for job in waiting for peer in job.approvers)
-        waiting_names = format_names([job.name for job in waiting if job.name not in ("", job.id)]) if waiting else ""
+        named = [job.name for job in waiting if strip_placeholder(job.name) not in ("", strip_placeholder(job.id))]
+        waiting_names = format_names(named) if named else ""
         commit = await self.details.fetch_commit(change.run) if self.details else CommitInfo()
         steps = await self.daemon.fetch_steps(run.run, summaries=False) if failed else ()
         short_id, asks_only_people = run.run[:RUN_CHARS_SHOWN], approvers and all(map(name_forge_approver, approvers))
