@@ -81,6 +81,7 @@ class GiteaSite:
         return push(self.work, {"a": text}, "fix")
 
     def merge(self) -> None:
+        until(lambda: self.server.request("GET", f"{API}/pulls/{self.number}")["mergeable"], bool, WAIT_S_MAX)
         self.server.request("POST", f"{API}/pulls/{self.number}/merge", {"Do": "fast-forward-only"})
 
     def get_statuses(self, commit: str) -> dict[str, str]:
