@@ -3,6 +3,7 @@
 import socket
 
 import pytest
+import trio
 
 from coterie.runner.containers.images import has_public_registry
 
@@ -26,3 +27,14 @@ async def test_only_a_registry_on_the_internet_is_public(monkeypatch: pytest.Mon
     prefixes = ("team", *ADDRESSES, "public.test:443", "public.test:5000", "unknown.test")
     public = [prefix for prefix in prefixes if await has_public_registry(f"{prefix}/app:1")]
     assert public == ["team", "public.test", "public.test:443"]
+
+
+async def test_a_registry_is_not_public_if_the_resolver_does_not_answer(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.abc.Clock
+) -> None:
+    async def hang(*_: object, **__: object) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("trio.socket.getaddrinfo", hang)
+    with trio.fail_after(60):
+        assert not await has_public_registry("public.test/app:1")

@@ -22,6 +22,7 @@ from coterie.system.wall_clock import unix_ms
 TAG_AGE_MS_MAX: Final = 24 * 3600 * 1000
 """After this time a tag is pulled again, so that the first job to ask for it does not fix its version for others."""
 COPY_S_MAX: Final = 1800.0
+LOOKUP_S_MAX: Final = 10.0
 _FROM: Final = re.compile(r"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?", re.I | re.M)
 
 
@@ -114,8 +115,9 @@ async def has_public_registry(image: str) -> bool:
     if host == HUB:  # a machine that uses a proxy or a mirror may be unable to resolve it
         return True
     try:
-        results = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # the pull reports this, unless a proxy resolves the name
+        with trio.fail_after(LOOKUP_S_MAX):
+            results = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError, trio.TooSlowError):  # the pull reports this, unless a proxy resolves the name
         return False
     return all(ip_address(result[4][0]).is_global for result in results)
 
