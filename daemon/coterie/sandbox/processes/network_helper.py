@@ -165,8 +165,19 @@ def _hide_files(shown: list[str], hidden: list[str]) -> None:
         return  # the kernel does not support Landlock
 
 
+def _connect(address: str, port: int) -> socket.socket:
+    """Connect to an IP address. `create_connection` imports a codec, which `_hide_files` can make unreadable."""
+    connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
+        connection.connect((address, port))
+    except OSError:
+        connection.close()
+        raise
+    return connection
+
+
 def _connect_to_port(port: int, _: socket.socket) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", port))
+    return _connect("127.0.0.1", port)
 
 
 def _connect_diverted(ports: MachinePorts, client: socket.socket) -> socket.socket:
@@ -176,9 +187,9 @@ def _connect_diverted(ports: MachinePorts, client: socket.socket) -> socket.sock
         ports.update()
         raise ConnectionRefusedError
     try:
-        return socket.create_connection((address, port))
+        return _connect(address, port)
     except OSError:  # the client believes that it is connected, so it will not try the other address itself
-        return socket.create_connection(("::1" if client.family == socket.AF_INET else "127.0.0.1", port))
+        return _connect("::1" if client.family == socket.AF_INET else "127.0.0.1", port)
 
 
 def _accept(listener: socket.socket, connect: Connector, slots: threading.BoundedSemaphore) -> None:
