@@ -89,7 +89,8 @@ def build_strict_settings(settings: "Settings") -> StrictSettings | None:
     url = urlsplit(settings.action_url)
     url_dir = Path(unquote(url.path)) if url.scheme == "file" else None
     local = (settings.action_mirrors, url_dir, *settings.action_overrides.values())
-    hidden = tuple(filter(None, (settings.action_cache, *(() if settings.action_mirrors_public else local))))
+    private = (settings.action_cache, settings.network_key, settings.github.app_key)
+    hidden = tuple(filter(None, (*private, *(() if settings.action_mirrors_public else local))))
     return StrictSettings(settings.untrusted_shows, settings.untrusted_reaches, hidden)
 
 

@@ -129,7 +129,7 @@ async def check_network(directory: Path) -> None:
     flush = "- run: nft flush ruleset || sudo nft flush ruleset || true\n"
     result = await run_fork(harness, flush + make_probe_step(*allowed, *blocked))
     assert result.status == "success", harness.log.text
-    assert list_reached(harness) == allowed
+    assert list_reached(harness) == allowed, harness.log.text
     assert "Isolation: bwrap, strict" in harness.log.lines
 
 
@@ -288,6 +288,41 @@ async def test_shown_directories_keep_their_tokens_and_data_private(
     result = await run_fork(harness, f"- run: cd {tmp_path} && tail {' '.join(files)} || true")
     assert result.status == "success", harness.log.text
     assert harness.log.lines.count("visible") == len(visible), harness.log.text
+    assert "s3cr3t" not in harness.log.text
+
+
+@pytest.mark.parametrize(
+    ("visible", "private"),
+    [
+        ("sdk/go1.22.0/VERSION", "sdk/project/main.c"),
+        (".local/lib/python3.11/os.py", ".local/share/keyrings/login"),
+        (".local/bin/python3.11", ".local/bin/backup"),
+        ("venv/pyvenv.cfg", "venv/coterie.yaml"),
+        (".asdf/installs/postgres/16/bin/psql", ".asdf/installs/postgres/16/data/base/1"),
+        ("miniconda3/bin/conda", "miniconda3/conda-bld/app/work/main.c"),
+        ("brew/var/homebrew/linked", "brew/var/dump.rdb"),
+        ("brew/etc/openssl/cert.pem", "brew/etc/wireguard/wg0.conf"),
+        (".nvm/nvm.sh", ".nvm/network.key"),
+    ],
+)
+async def test_the_owners_files_beside_an_installation_are_hidden(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, visible: str, private: str
+) -> None:
+    home = tmp_path / "home"
+    write_files(home, {visible: "visible\n", private: "s3cr3t\n"})
+    (home / private).chmod(0o600)
+    monkeypatch.setenv("HOME", str(home))
+    moved = [
+        replace(it, variable="", root="brew" if it.name == "homebrew" else it.root) for it in toolchains._TOOLCHAINS
+    ]
+    monkeypatch.setattr(toolchains, "_TOOLCHAINS", moved)
+    paths = {"data_dir": tmp_path / "data", "socket": Path("/nonexistent/s"), "network_key": home / ".nvm/network.key"}
+    strict = build_strict_settings(Settings(untrusted_shows=list_runtime_paths(), **paths))
+    monkeypatch.setattr(sys, "prefix", f"{home}/venv")
+    monkeypatch.setattr(sys, "base_prefix", f"{home}/.local")
+    harness = make_harness(tmp_path / "runner", isolation=OFFLINE, strict=strict)
+    await run_fork(harness, f"- run: cat {home / visible} {home / private}")
+    assert "visible" in harness.log.lines, harness.log.text
     assert "s3cr3t" not in harness.log.text
 
 

@@ -38,6 +38,8 @@ True is a private network that also reaches the host's loopback interface, or el
 FIREWALL_PROGRAM: Final = "nft"
 SLIRP_PROGRAM: Final = "slirp4netns"
 """The program that connects a job's private network to the outside. Its package has the same name."""
+PYTHON_PARTS: Final = ("bin", "include", "lib", "lib64", "pyvenv.cfg")
+"""The entries of its prefix that Python needs."""
 _NETWORK_FIELDS: Final = ("slirp_program", "firewall_program", "reachable", "divert_program")
 _PRIVATE_DIRS: Final = frozenset({"/tmp", "/var/tmp"})
 _NEVER_HIDDEN: Final = _PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a private /tmp anyway
@@ -308,7 +310,9 @@ def list_candidate_levels(requested: RequestedLevel) -> tuple[Level, ...]:
             return (requested,)
 
 
-def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: str) -> Confinement:
+def build_confinement(
+    settings: IsolationSettings, work_dir: Path, search_path: str, is_strict: bool = False
+) -> Confinement:
     """Build the confinement shared by all jobs: the directories to hide, and the paths to expose inside them.
 
     Toolchains, the directories on the search path, the programs in /tmp that those link to, and Python are exposed.
@@ -318,7 +322,7 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     private_dirs = (*homes, runtime, str(work_dir), *map(str, settings.hidden))
     dirs_to_hide = (*_HIDDEN_DIRS, *private_dirs, *map(str, _find_data_dirs()))
     hidden = {os.path.realpath(path) for path in dirs_to_hide if path} - _NEVER_HIDDEN
-    toolchains, read_only_paths = find_toolchain_dirs(homes)
+    toolchains, read_only_paths = find_toolchain_dirs(homes, os.environ, is_strict)
     needed = (
         *map(str, (*settings.shown, *settings.tool_caches)),
         *(find_installation_root(path) for path in search_path.split(":") if path.startswith("/")),
@@ -348,6 +352,7 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
         overlay_dirs=tuple(sorted(overlay_dirs)),
         network=bool(settings.network),
         subordinate=read_subordinate_ids(),
+        is_strict=is_strict,
         slirp_program=slirp_program,
         divert_program=divert_program,
     )
@@ -385,7 +390,18 @@ def _find_linked_programs(search_path: str) -> Iterator[str]:
 def list_runtime_paths() -> tuple[str, ...]:
     """Return the directories of Python and Coterie, which run the built-in actions inside the sandbox."""
     packages = (str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols))
-    return sys.prefix, sys.base_prefix, *packages
+    return *_list_python_paths(sys.prefix), *_list_python_paths(sys.base_prefix), *packages
+
+
+def _list_python_paths(prefix: str) -> Iterable[str]:
+    if not is_user_prefix(prefix):
+        return (prefix,)
+    return filter(os.path.exists, (f"{prefix}/{name}" for name in PYTHON_PARTS))
+
+
+def is_user_prefix(prefix: str) -> bool:
+    """Return whether a prefix is `~/.local`, which also has the data of the user's other programs, such as keyrings."""
+    return any(os.path.realpath(f"{home}/.local") == os.path.realpath(prefix) for home in get_user_homes())
 
 
 def _find_data_dirs() -> Iterator[Path]:

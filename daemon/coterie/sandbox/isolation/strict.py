@@ -1,13 +1,15 @@
 """The strict sandbox, in which untrusted jobs run: `bwrap`, none of the owner's files, and a firewall."""
 
 import os
-from collections.abc import Mapping
+import sys
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from coterie.sandbox.isolation.isolation import (
     FIREWALL_PROGRAM,
+    PYTHON_PARTS,
     Confinement,
     Isolation,
     IsolationFailed,
@@ -16,6 +18,7 @@ from coterie.sandbox.isolation.isolation import (
     find_system_program,
     format_slirp_hint,
     is_below,
+    is_user_prefix,
     list_runtime_paths,
 )
 from coterie.sandbox.isolation.probe import find_isolation
@@ -43,7 +46,7 @@ _CERTIFICATE_VARIABLES: Final = (
 class StrictSettings:
     """What the owner allows in the strict sandbox: `shown` directories, and `reachable` hosts and networks.
 
-    `hidden` directories are private even if they are inside a system directory or a toolchain.
+    `hidden` files and directories are private even if they are inside a system directory or a toolchain.
     """
 
     shown: tuple[Path, ...] = ()
@@ -84,7 +87,7 @@ async def find_strict_isolation(
 def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: Mapping[str, str]) -> Confinement:
     """Build the confinement of untrusted jobs. Besides the system directories, they see only its `shown` paths."""
     search_path, homes = env.get("PATH", ""), get_user_homes()
-    base = build_confinement(settings, work_dir, search_path)
+    base = build_confinement(settings, work_dir, search_path, is_strict=True)
     programs = (find_installation_root(entry) for entry in search_path.split(":") if entry.startswith("/"))
     certificates = (env[name] for name in _CERTIFICATE_VARIABLES if env.get(name, "").startswith("/"))
     # A PATH directory in a home has the owner's own scripts, unless it is part of a toolchain.
@@ -93,7 +96,7 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
         for path in (*map(find_package_dir, map(os.path.realpath, programs)), *map(os.path.realpath, certificates))
         if os.path.dirname(path) != "/" and not is_below(path, base.hidden)
     }
-    toolchains, read_only_paths = find_toolchain_dirs(homes)
+    toolchains, read_only_paths = find_toolchain_dirs(homes, is_strict=True)
     needed = (*settings.shown, *settings.tool_caches, *toolchains, *read_only_paths, *list_runtime_paths())
     paths = {*shared, *map(os.path.realpath, (*map(str, needed), "/etc/resolv.conf"))}
     paths -= {"/", "/tmp", "/var/tmp", *base.hidden, *PROGRAM_DIRS}
@@ -102,14 +105,31 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
     overlays = shown & set(base.overlay_dirs)
     shown = overlays | {path for path in shown if not is_below(path, overlays)}
     firewall_program = find_system_program(FIREWALL_PROGRAM, search_path)
-    return replace(
-        base, shown=tuple(sorted(shown)), is_strict=True, firewall_program=firewall_program if base.network else None
-    )
+    return replace(base, shown=tuple(sorted(shown)), firewall_program=firewall_program if base.network else None)
 
 
 def hide_owners_data(confinement: Confinement, strict: StrictSettings) -> Confinement:
     """Hide the owner's data inside the directories that the sandbox shows. Call this before each job."""
-    paths = map(os.path.realpath, (*map(str, strict.hidden), *list_toolchain_data(get_user_homes())))
-    exposed = {path for path in paths if os.path.isdir(path) and is_below(path, (*PROGRAM_DIRS, *confinement.shown))}
-    listed = set(map(os.path.realpath, strict.shown))
-    return replace(confinement, hidden=tuple(sorted({*confinement.hidden, *exposed - listed})))
+    data = (*strict.hidden, *list_toolchain_data(get_user_homes()), *_list_paths_beside_python())
+    paths = set(map(os.path.realpath, data)) - set(map(os.path.realpath, strict.shown))
+    exposed = {path for path in paths if os.path.exists(path) and is_below(path, (*PROGRAM_DIRS, *confinement.shown))}
+    directories = set(filter(os.path.isdir, exposed))
+    return replace(
+        confinement,
+        hidden=tuple(sorted({*confinement.hidden, *directories})),
+        token_files=tuple(sorted({*confinement.token_files, *exposed - directories})),
+    )
+
+
+def _list_paths_beside_python() -> Iterator[Path]:
+    """Yield what the owner has added to Coterie's virtual environment, and the scripts beside a Python in ~/.local."""
+    paths: list[Path] = []
+    if sys.prefix != sys.base_prefix:
+        paths += (path for path in Path(sys.prefix).glob("*") if path.name not in PYTHON_PARTS)
+    for prefix in filter(is_user_prefix, {sys.prefix, sys.base_prefix}):
+        paths += (path for path in Path(prefix).glob("bin/*") if not path.name.startswith("python"))
+    needed = [Path(path).resolve() for path in list_runtime_paths()]
+    for path in paths:
+        # A link may lead to a toolchain, and the environment of an editable installation may contain its source.
+        if not path.is_symlink() and not any(directory.is_relative_to(path.resolve()) for directory in needed):
+            yield path

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from glob import escape, glob
 from typing import Final
 
+from coterie.sandbox.processes.masking import list_private_settings
 from coterie.system.locations import get_home_dir
 
 
@@ -66,7 +67,15 @@ _TOOLCHAINS: Final = (
     Toolchain("homebrew", "/home/linuxbrew/.linuxbrew", bin_dir="/home/linuxbrew/.linuxbrew/bin"),
 )
 _PARTIALLY_EXPOSED: Final = frozenset({".dotnet"})
-_DATA_DIRS: Final = {"homebrew": "var/*", "pnpm": "store", "bun": "install/cache"}
+_VERSION_DIRS: Final = {"go": ("go[0-9]*", "gotip")}
+"""The versions in a root whose name is so common that the owner may keep anything else there."""
+_DATA_PATHS: Final = {
+    **dict.fromkeys(("asdf", "mise"), "installs/*postgres*/*/data"),
+    "homebrew": "var/*",
+    "pnpm": "store",
+    "bun": "install/cache",
+    "conda": "conda-bld",
+}
 """The owner's data in toolchains: the databases of servers, and the packages of all projects, even private ones."""
 _OPT_DIR: Final = "/opt"
 _ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
@@ -98,13 +107,17 @@ def find_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.enviro
             yield toolchain, directory
 
 
-def find_toolchain_dirs(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> tuple[list[str], list[str]]:
+def find_toolchain_dirs(
+    homes: Iterable[str], environ: Mapping[str, str] = os.environ, is_strict: bool = False
+) -> tuple[list[str], list[str]]:
     """Return two lists: the writable root directories of version managers, and their read-only extra paths."""
     homes = tuple(homes)
     roots: list[str] = []
     read_only_paths: list[str] = []
     for toolchain, directory in find_toolchains(homes, environ):
-        if toolchain.root not in _PARTIALLY_EXPOSED:
+        if is_strict and (patterns := _VERSION_DIRS.get(toolchain.name)):
+            roots += (path.rstrip("/") for pattern in patterns for path in glob(f"{escape(directory)}/{pattern}/"))
+        elif toolchain.root not in _PARTIALLY_EXPOSED:
             roots.append(directory)
         read_only_paths += (
             path
@@ -153,10 +166,13 @@ def find_package_dir(path: str) -> str:
     return prefix + path.removeprefix(prefix).partition("/")[0] if path.startswith(prefix) else path
 
 
-def list_toolchain_data(homes: Iterable[str]) -> list[str]:
-    """Return the directories inside toolchains that hold the owner's data."""
-    patterns = (f"{escape(root)}/{_DATA_DIRS[it.name]}" for it, root in find_toolchains(homes) if it.name in _DATA_DIRS)
-    return [path for pattern in patterns for path in glob(pattern) if not path.endswith("/var/homebrew")]
+def list_toolchain_data(homes: Iterable[str]) -> Iterator[str]:
+    """Yield the files and directories inside toolchains that hold the owner's data."""
+    for toolchain, root in find_toolchains(homes):
+        if pattern := _DATA_PATHS.get(toolchain.name):
+            yield from (path for path in glob(f"{escape(root)}/{pattern}") if not path.endswith("/var/homebrew"))
+        if toolchain.name == "homebrew":
+            yield from list_private_settings((f"{root}/etc",))
 
 
 def remove_coterie_venv(path: str, prefix: str, base_prefix: str) -> str:

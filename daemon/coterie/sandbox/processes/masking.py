@@ -5,7 +5,7 @@ This module may only import the standard library; see supervisor.py.
 
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from coterie.sandbox.processes.conda_records import is_conda_record, remove_logins
 from coterie.sandbox.processes.overlayfs import create_empty_tree
@@ -51,7 +51,13 @@ def list_private_paths(skeleton_dir: str = "") -> list[str]:
             for entry in _scan(directory)
             if not entry.is_symlink() and entry.path not in _VISIBLE and entry.path not in _FILTERED_DIRS
         )
-    pending = list(_CONFIG_DIRS)
+    return [*paths, *list_private_settings(_CONFIG_DIRS), *(_list_private_copies(skeleton_dir) if skeleton_dir else ())]
+
+
+def list_private_settings(directories: Iterable[str]) -> list[str]:
+    """Return the files and subdirectories that this user can read, but not every user."""
+    paths: list[str] = []
+    pending = list(directories)
     while pending:
         for entry in _scan(pending.pop()):
             try:
@@ -64,7 +70,7 @@ def list_private_paths(skeleton_dir: str = "") -> list[str]:
                     paths.append(entry.path)
             elif stat.S_ISDIR(mode):
                 pending.append(entry.path)
-    return [*paths, *(_list_private_copies(skeleton_dir) if skeleton_dir else ())]
+    return paths
 
 
 def _list_private_copies(skeleton_dir: str) -> list[str]:
