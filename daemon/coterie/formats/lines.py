@@ -10,8 +10,11 @@ LINE_CHARS_MAX = 64 * 1024
 
 
 def resolve_log_offset(size: int, offset: int) -> int:
-    """Return the absolute byte position of a log offset. A negative offset is relative to the end."""
-    return offset if offset >= 0 else max(size + offset, 0)
+    """Return the absolute byte position of a log offset. A negative offset is relative to the end.
+
+    The result is at most `size`, because clients choose the offset, and a seek beyond the file system's limit fails.
+    """
+    return min(offset, size) if offset >= 0 else max(size + offset, 0)
 
 
 class SplitPolicy(Protocol):

@@ -1,7 +1,7 @@
 """The handler for members' `fetch` requests: serves blobs, and the logs of attempts that ran on this machine."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Generator, Iterable
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from os import SEEK_END
 from sys import maxsize
 from typing import Final, assert_never
@@ -91,8 +91,12 @@ def create_fetch_handler(
             case LogRequest():
                 log_blob = find_log(request)
                 is_stored = log_blob is not None and await blobs.verify(log_blob)
-                log = read_blob(blobs, log_blob, request.offset) if log_blob and is_stored else _read_log(logs, request)
-                async with aclosing(log) as chunks:
+                log = (
+                    read_blob(blobs, log_blob, request.offset)
+                    if log_blob and is_stored
+                    else logs.read(request.run, request.task, request.attempt, request.offset, request.follow)
+                )
+                async with aclosing(_read_log(log)) as chunks:
                     yield chunks
             case _:
                 assert_never(request)
@@ -123,14 +127,22 @@ async def await_blob(blobs: Blobs, cid: Cid, downloading: Container[Cid]) -> Asy
         raise BadMessage("blob not found")
 
 
-async def _read_log(logs: Logs, request: LogRequest) -> AsyncGenerator[bytes]:
-    log = logs.read(request.run, request.task, request.attempt, request.offset, request.follow)
+@contextmanager
+def _translate_read_errors(subject: str) -> Generator[None]:
+    """Fail only the request if its file is missing or unreadable. Any error but BadMessage would stop the daemon."""
     try:
+        yield
+    except (NotFound, KeyError, FileNotFoundError):
+        raise BadMessage(f"{subject} not found") from None
+    except OSError as error:
+        raise BadMessage(f"cannot read the {subject}: {error.strerror}") from None
+
+
+async def _read_log(log: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
+    with _translate_read_errors("log"):
         async with closing(log):
             async for chunk in log:
                 yield chunk
-    except NotFound:
-        raise BadMessage("log not found") from None
 
 
 async def _read_chunk_list(source_chunks: SourceChunks | None, cid: Cid) -> AsyncGenerator[bytes]:
@@ -149,19 +161,12 @@ async def _read_ranges(
         file.seek(position)
         return file.read(length)
 
-    try:
-        file = await trio.to_thread.run_sync(blobs.open_blob, cid)
-    except (KeyError, FileNotFoundError):
-        raise BadMessage("blob not found") from None
-    with file:
+    with _translate_read_errors("blob"), await trio.to_thread.run_sync(blobs.open_blob, cid) as file:
         size = file.seek(0, SEEK_END)
         for position, length in ranges:
             end = min(position + length, size)
             for start in range(position, end, CHUNK_BYTES):
-                try:
-                    chunk = await trio.to_thread.run_sync(read, start, min(CHUNK_BYTES, end - start))
-                except OSError as error:
-                    raise BadMessage(f"cannot read the blob: {error.strerror}") from None
+                chunk = await trio.to_thread.run_sync(read, start, min(CHUNK_BYTES, end - start))
                 yield chunk
                 progress.record(cid, start + len(chunk))
 

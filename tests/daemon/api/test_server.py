@@ -377,6 +377,8 @@ def test_disconnecting_from_an_event_stream_removes_the_listener(client: Client,
 def test_reads_a_log_from_an_offset(client: Client) -> None:
     assert b"".join(client.log(RUN, "build", None, False)).endswith(b"hello\n")
     assert b"".join(client.log(RUN, "build", None, False, offset=25)) == b"hello\n"
+    with pytest.raises(RequestRejected, match="offset"):
+        list(client.log(RUN, "build", None, False, offset=2**45))
     with pytest.raises(RequestRejected, match="no job"):
         list(client.log(RUN, "other", None, False))
 

@@ -1,6 +1,8 @@
 """Tests responses to blob and log requests from other members."""
 
+import errno
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -10,6 +12,7 @@ from coterie.peer.fetch_server import CHUNK_BYTES, create_fetch_handler, read_bl
 from coterie.ports.network import Serve
 from coterie.runner.output.logs import FileLogs
 from coterie.store.blobs import BlobStore, FileBlobs
+from coterie_protocols.clock.event import SEQ_MAX
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
@@ -58,6 +61,26 @@ async def test_serves_a_log_from_an_offset(serve: Serve, logs: FileLogs) -> None
     whole = await fetch(serve, encode_request(LogRequest(RUN, "build", 1, 0, False)))
     assert whole.endswith(b" hello\n")
     assert await fetch(serve, encode_request(LogRequest(RUN, "build", 1, len(whole) - 3, True))) == b"lo\n"
+
+
+async def test_an_offset_beyond_the_largest_file_reads_nothing(blobs: FileBlobs, logs: FileLogs) -> None:
+    async with logs.open(RUN, "build", 1) as log:
+        log.handle_line("hello")
+    request, cid = encode_request(LogRequest(RUN, "build", 1, SEQ_MAX, False)), blobs.put(b"hello")
+    assert await fetch(create_fetch_handler(blobs, logs), request) == b""
+    assert await fetch(create_fetch_handler(blobs, logs, lambda _: cid), request) == b""
+
+
+@pytest.mark.parametrize("error", [KeyError("evicted"), OSError(errno.EMFILE, "Too many open files")])
+async def test_an_unreadable_file_fails_only_its_request(
+    blobs: FileBlobs, logs: FileLogs, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    cid = blobs.put(b"hello")
+    monkeypatch.setattr(FileBlobs, "verify", AsyncMock(return_value=True))
+    monkeypatch.setattr(FileBlobs, "open_blob", Mock(side_effect=error))
+    for request in (BlobRequest(cid), LogRequest(RUN, "build", 1, 0, False)):
+        with pytest.raises(BadMessage):
+            await fetch(create_fetch_handler(blobs, logs, lambda _: cid), encode_request(request))
 
 
 async def test_a_growing_log_is_followed_to_its_end(serve: Serve, logs: FileLogs) -> None:

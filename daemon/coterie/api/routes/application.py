@@ -57,6 +57,8 @@ from coterie.monitoring.health_checks import HealthChecks
 from coterie.retention.views import KeepBody, KeptRunView
 
 RUNS_MAX = 1000
+LOG_OFFSET_MAX = 2**40
+"""The offset is passed on to the job's machine. Releases before 0.4.0 crash if it exceeds their largest file size."""
 SOURCES_PATH = "/v1/sources"
 OPENAPI_PATH = "/v1/openapi.json"
 
@@ -266,7 +268,7 @@ def _build_stream_router(daemon: Daemon) -> APIRouter:
         run: str,
         job: str,
         attempt: Annotated[int | None, Query(ge=1)] = None,
-        offset: int = 0,
+        offset: Annotated[int, Query(le=LOG_OFFSET_MAX)] = 0,
         follow: bool = False,
     ) -> StreamResponse:
         """Stream a job's log from byte `offset`. With `follow`, keep streaming until the job finishes.
