@@ -104,6 +104,15 @@ def test_an_unterminated_line_is_counted() -> None:
     assert build_index(b"a\nb", b"c\n").total == 2
 
 
+def test_long_headings_and_errors_do_not_fill_the_index() -> None:
+    long_marks = "".join(f"{make_timestamp('00')} ##[{kind}]{'x' * 60_000}\n" for kind in ("group", "error"))
+    index = build_index(long_marks.encode() * 100, LOG)
+    marks = (*index.errors, *(fold.heading for fold in index.folds))
+    assert sum(len(mark.text) for mark in marks) <= 1024 * 1024
+    assert [group.name for group in build_groups(index, [BUILD, TEST], 0)] == ["Build", "Test"]
+    assert find_failure_line(index, TEST) == 213
+
+
 def test_the_index_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_index, "MARKS_MAX", 3)
     monkeypatch.setattr(log_index, "LINE_BYTES_MAX", 10)

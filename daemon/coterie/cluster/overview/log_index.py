@@ -14,6 +14,9 @@ from coterie_protocols.policy import matches_pattern
 
 MARKS_MAX: Final = 10_000
 """The maximum number of groups, and separately of errors, that are indexed per log."""
+HEADINGS_BYTES_MAX: Final = 1024 * 1024
+"""The limit for all group headings of a log, which stay in memory and are part of every page. A group whose heading
+does not fit is shown as plain lines."""
 LINE_BYTES_MAX: Final = 512 * 1024
 """Longer lines are truncated."""
 CHECKPOINT_INTERVAL_BYTES: Final = 64 * 1024
@@ -22,11 +25,11 @@ SKIPPED_MAX: Final = 20
 
 
 class Mark(NamedTuple):
-    """A log line with a runner marker such as `##[group]` or `##[error]`, and its timestamp."""
+    """A log line with a runner marker such as `##[group]` or `##[error]`, and its timestamp. Only groups have text."""
 
     line: int
     time: str
-    text: str
+    text: str = ""
 
 
 @dataclass(slots=True)
@@ -61,6 +64,7 @@ class LogIndex:
         self.size_bytes = 0
         self.errors: list[Mark] = []
         self.folds: list[Fold] = []
+        self._headings_bytes = 0
         self._complete_lines = 0
         """The number of newline-terminated lines."""
         self._partial_line = b""
@@ -100,16 +104,17 @@ class LogIndex:
         for match in self._marker_pattern.finditer(block):
             line += block.count(b"\n", scanned_offset, match.start())
             scanned_offset = match.start()
-            kind, text = match[2], match[3].decode(errors="replace")
-            mark = Mark(line, match[1].decode(errors="replace"), text)
+            time, kind, text = match[1].decode(errors="replace"), match[2], match[3]
             if kind == b"error":
                 if len(self.errors) < MARKS_MAX:
-                    self.errors.append(mark)
+                    self.errors.append(Mark(line, time))
                 continue
             if self.folds and not self.folds[-1].end:
                 self.folds[-1].end = line - (kind == b"group")
-            if kind == b"group" and len(self.folds) < MARKS_MAX:
-                self.folds.append(Fold(mark))
+            has_room = len(self.folds) < MARKS_MAX and self._headings_bytes + len(text) <= HEADINGS_BYTES_MAX
+            if kind == b"group" and has_room:
+                self._headings_bytes += len(text)
+                self.folds.append(Fold(Mark(line, time, text.decode(errors="replace"))))
 
 
 class TitlePattern(NamedTuple):

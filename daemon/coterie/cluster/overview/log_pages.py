@@ -10,6 +10,7 @@ import trio
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_index import (
     LINE_BYTES_MAX,
+    LogGroup,
     LogIndex,
     TitlePattern,
     build_groups,
@@ -57,7 +58,8 @@ class _CachedLog:
     index: LogIndex
     lock: trio.Lock = field(default_factory=trio.Lock)
     is_complete: bool = False
-    steps: tuple[StepView, ...] = ()
+    groups: tuple[LogGroup, ...] | None = None
+    """The groups according to the job's step records, which can themselves be too large to keep."""
     titles: Sequence[TitlePattern] = ()
 
 
@@ -87,12 +89,11 @@ class LogPages:
         key, view = self._resolve(run, job, attempt)
         cached = await self._update_index(key, view)
         index = cached.index
-        if cached.is_complete and not cached.steps and key.attempt in (None, key.latest):
-            cached.steps = await self._fetch_steps(key)
+        if cached.is_complete and cached.groups is None and key.attempt in (None, key.latest):
+            steps = await self._fetch_steps(key)
+            cached.groups = build_groups(index, steps, FOLDS_MAX) if steps else None
         start = max(first if first > 0 else index.total + 1 + first, 1)
-        if cached.steps:
-            groups = build_groups(index, cached.steps, FOLDS_MAX)
-        else:
+        if (groups := cached.groups) is None:
             cached.titles = cached.titles or self._get_titles(key.run, view.job)
             groups = build_groups_from_titles(index, cached.titles, FOLDS_MAX)
         return LogLinesView(
