@@ -103,6 +103,12 @@ def test_an_approval_reaches_the_daemon(cli: Cli, fake_daemon: FakeDaemon) -> No
     assert fake_daemon.decisions == [(RUN, None, False, "fine"), (RUN, "deploy", True, "")]
 
 
+def test_an_approval_shows_the_warnings_of_the_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = replace(make_run_view(), warnings=("desk has no strict sandbox",))
+    assert "warning: desk has no strict sandbox" in cli("approve", RUN).err
+    assert "warning" not in cli("approve", RUN, "--reject").err
+
+
 def test_a_forks_commit_is_decided_only_by_its_id(cli: Cli, fake_daemon: FakeDaemon) -> None:
     gate = replace(make_job_view("approve"), environments=("fork",))
     fake_daemon.run_views[RUN] = replace(make_run_view(jobs=(gate,)), workflow="Approve pull request #1 at abc1234")

@@ -170,6 +170,17 @@ async def test_the_plan_reveals_dependabots_code_that_an_older_poller_did_not_de
     assert "outside the strict sandbox" in "".join(view.warnings)
 
 
+async def test_a_request_to_approve_a_fork_names_the_older_members(tmp_path: Path, autojump_clock: MockClock) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(ADMIN) as admin:
+        op = await admin.harness.submitter.build_op(
+            replace(PLAIN, file=APPROVAL_FILE), None, TriggerKey("app-id/fork-approval", "pull_request/1"), FETCHED
+        )
+        view = admin.harness.service.run(await write_ended(admin, op))
+    assert "a read-only token (older members do not enforce these limits)" in view.authority
+    assert "outside the strict sandbox" in "".join(view.warnings)
+
+
 async def test_a_workflow_run_names_the_member_that_reran(tmp_path: Path, autojump_clock: MockClock) -> None:
     team, _ = await poll_in_new_team(tmp_path, {})
     async with team.start(ADMIN) as admin:

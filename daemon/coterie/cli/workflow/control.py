@@ -109,6 +109,8 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
             *format_pending_deployments(fetch_pending_deployments(client, target)),
         ):
             print_message(line)
+    for warning in () if reject or as_json else target.get("warnings", ()):
+        print_message(f"warning: {warning}")
     document = client.approve(target["run"], job, reject, comment)
     if as_json:
         print_json(document)

@@ -75,20 +75,21 @@ def explain_authority(replica: Replica, run: Run, trigger: PlannedTrigger | None
     requested = f"; requested by {names}" if (names := name_requesters(replica, run.id, trigger)) else ""
     if is_fork_request(run) and repositories.is_fetched(run):
         limits = "an approved fork gets the strict sandbox, no secrets and a read-only token"
-        return f"a request that runs no code; {limits}{requested}"
+        return f"a request that runs no code; {limits}{_format_older_workers_caveat(replica)}{requested}"
     authority, caches = get_declared_authority(op, repositories.get_provenance(run)), ""
     if trigger is not None:
         git = confirm_metadata(trigger.git, run, replica)
         authority = derive_authority(op.event, {}, git, declared_origin=trigger.origin)
         caches = f"; {authority.describe_caches(authority.cache_access)}"
         caches += ", unless `cache-mode` says so" if authority.cache_access != authority.cache_access_max else ""
-    older = () if authority.is_trusted else replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
-    exception = (
-        " (older members do not enforce these limits)"
-        if any(replica.members.may(peer, "work") for peer in older)
-        else ""
-    )
+    exception = "" if authority.is_trusted else _format_older_workers_caveat(replica)
     return f"{authority.describe()}{caches}{exception}{requested}"
+
+
+def _format_older_workers_caveat(replica: Replica) -> str:
+    members = replica.members
+    has_older_worker = any(members.may(peer, "work") for peer in members.find_older_than(UNTRUSTED_CODE_VERSION))
+    return " (older members do not enforce these limits)" if has_older_worker else ""
 
 
 def name_requesters(replica: Replica, run_id: RunId, trigger: PlannedTrigger | None) -> str:
@@ -138,7 +139,12 @@ def list_authority_warnings(replica: Replica, run: Run, trigger: PlannedTrigger 
 
 
 def _may_be_untrusted(replica: Replica, run: Run) -> bool:
-    """Return whether a run is untrusted, or is for a pull request whose author an older member did not record."""
+    """Return whether a run has untrusted code or asks to approve some.
+
+    Older members do not record who wrote a pull request.
+    """
+    if is_fork_request(run):
+        return True
     if run.submission is None:
         return False
     op, author = run.submission.op, run.submission.header.author
