@@ -15,10 +15,12 @@ from coterie_protocols.workflow.model import Plan, Problem, Step
 
 _UNTRUSTED_PROPERTIES: Final = frozenset(
     {"body", "description", "display_title", "email", "label", "message", "name", "page_name", "title"}
-    | {"default_branch", "head_branch", "head_ref", "ref"}
+    | {"base_ref", "default_branch", "head_branch", "head_ref", "ref", "tag_name", "target_commitish"}
 )
 """The properties of `github.event` that can contain untrusted input."""
-_BRANCH_PATHS: Final = frozenset({"github.head_ref", "github.ref", "github.ref_name"})
+_BRANCH_PATHS: Final = frozenset(
+    {"github.base_ref", "github.head_ref", "github.ref", "github.ref_name", "github.workflow_ref"}
+)
 
 
 def find_script_injections(plan: Plan) -> tuple[Problem, ...]:

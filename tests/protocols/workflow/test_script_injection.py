@@ -29,6 +29,11 @@ def warned(script):
         ("join(github.event.commits.*.author.name)", "github.event.commits.*.author.name"),
         ("github.event.workflow_run.head_branch", "github.event.workflow_run.head_branch"),
         ("github.ref", "github.ref"),
+        ("github.base_ref", "github.base_ref"),
+        ("github.workflow_ref", "github.workflow_ref"),
+        ("github.event.base_ref", "github.event.base_ref"),
+        ("github.event.release.tag_name", "github.event.release.tag_name"),
+        ("github.event.release.target_commitish", "github.event.release.target_commitish"),
         ("github.head_ref || github.sha", "github.head_ref"),
     ],
 )
