@@ -316,6 +316,23 @@ async def test_an_image_with_credentials_stays_in_its_cache_scope(
         assert (await run(harness, push)).status == "success", harness.log.text
 
 
+async def test_a_login_ignores_the_path_in_the_address_of_a_registry(tmp_path: Path) -> None:
+    """The client names Docker Hub as https://index.docker.io/v1/."""
+    harness = make_harness(tmp_path / "runner")
+    with serve_registry(tmp_path / "registry", has_login=True) as registry:
+        steps = f"""
+- run: |
+    log_in() {{
+      printf '{{"username": "{USER}", "password": "%s", "serveraddress": "https://{registry.address}/v1/"}}' $1 |
+        curl --fail --silent --unix-socket /var/run/docker.sock --header "Expect: $2" --json @- localhost/v1.41/auth
+    }}
+    log_in {PASSWORD}
+    log_in {PASSWORD} 100-continue  # sends the body separately
+    ! log_in wrong
+"""
+        assert (await run(harness, steps)).status == "success", harness.log.text
+
+
 async def test_a_job_without_an_engine_is_told_why_and_builds_nothing_on_an_old_podman(tmp_path: Path) -> None:
     harness = make_harness(tmp_path / "runner", network="shared")
     result = await run(harness, "- run: docker ps")

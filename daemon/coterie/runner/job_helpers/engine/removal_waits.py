@@ -2,8 +2,8 @@
 
 The client waits for the container's removal, and Podman 4.3 answers that request with the exit code 0. This module
 answers it instead, from Podman's events. It also answers two requests on which `docker system prune` would fail: to
-prune the build cache, which Podman does not have, and to prune images that have tags. It copies all other traffic
-unchanged, and protects nothing.
+prune the build cache, which Podman does not have, and to prune images that have tags. It corrects the registry's
+address in a login, copies all other traffic unchanged, and protects nothing.
 """
 
 import json
@@ -21,6 +21,9 @@ from coterie.sandbox.processes.socket_copy import CHUNK_BYTES, copy_until_eof
 _WAIT_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/([\w.-]+)/wait\?condition=removed HTTP/1\.1\r\n")
 _PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build/prune[? ]")
 _IMAGE_PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/images/prune\?filters=([^& ]+) ")
+_LOGIN_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/auth[? ]")
+_REQUEST: Final = re.compile(rb"[A-Z]+ /")
+_ADDRESS_WITH_PATH: Final = re.compile(rb'("serveraddress":\s*"(?:https?://)?[^"/]+)(?<!:)/[^"]*"', re.I)
 _RESPONSE_HEAD: Final = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"
 _NEVER_RAN: Final = 125
 
@@ -47,6 +50,7 @@ class RemovalWaits:
         with client, self._api.connect() as podman:
             responses = threading.Thread(target=copy_until_eof, args=(podman, client), daemon=True)
             responses.start()
+            is_login = False
             with suppress(OSError):  # either side has disconnected
                 # A client sends the head of a request in one piece, after it has read the previous response.
                 while chunk := client.recv(CHUNK_BYTES):
@@ -57,7 +61,9 @@ class RemovalWaits:
                     if (report := self._prune(chunk)) is not None:
                         client.sendall(_RESPONSE_HEAD + json.dumps(report).encode())
                         break
-                    podman.sendall(chunk)
+                    if _REQUEST.match(chunk):
+                        is_login = _LOGIN_REQUEST.match(chunk) is not None
+                    podman.sendall(_remove_registry_path(chunk) if is_login else chunk)
             with suppress(OSError):
                 podman.shutdown(socket.SHUT_WR)
             responses.join()
@@ -83,3 +89,11 @@ class RemovalWaits:
         with self._changed:
             self._changed.wait_for(lambda: container in self._removed)
         client.sendall(json.dumps({"StatusCode": self._exit_codes.get(container, _NEVER_RAN)}).encode())
+
+
+def _remove_registry_path(login: bytes) -> bytes:
+    """Podman 4.3 takes the path for a part of the host, and Docker Hub's address is https://index.docker.io/v1/.
+
+    Spaces keep the request at its Content-Length.
+    """
+    return _ADDRESS_WITH_PATH.sub(lambda address: (address[1] + b'"').ljust(len(address[0])), login)
