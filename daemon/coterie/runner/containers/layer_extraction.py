@@ -20,6 +20,8 @@ from coterie.sandbox.untrusted_files import open_directory, read_guarded
 RECORDS_BYTES_MAX: Final = 32 * 1024**2
 """The limit for all the files that are read from one storage."""
 NEEDS_MAX: Final = 10_000
+EMPTY_IMAGE: Final = "localhost/coterie-empty:1"
+"""The image of the helper containers. It is not saved, because a job that can use saved layers is not reusable."""
 _LAYERS: Final = "overlay-layers/layers.json"
 _IMAGES: Final = "overlay-images/images.json"
 _NAME: Final = re.compile(r"[0-9A-Za-z]{1,64}")
@@ -61,7 +63,8 @@ class JobStorage:
     def find_reusable(self, is_secret: Callable[[str], bool]) -> ReusableImages:
         """Raise ValueError if the storage is damaged."""
         own = {layer["id"]: layer for layer in self._read_records(_LAYERS)}
-        images = [image for image in self._read_records(_IMAGES) if self._is_reusable(image["id"], is_secret)]
+        records = (image for image in self._read_records(_IMAGES) if image.get("names") != [EMPTY_IMAGE])
+        images = [image for image in records if self._is_reusable(image["id"], is_secret)]
         referenced = set[str]()
         for image in images:
             id_ = image.get("layer")

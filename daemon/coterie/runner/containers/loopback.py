@@ -16,12 +16,12 @@ import trio
 
 from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.factory import ContainerFactory
+from coterie.runner.containers.layer_extraction import EMPTY_IMAGE
 from coterie.runner.containers.pulls import find_image
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.system.locations import shorten_socket_path
 
 HELPER_S_MAX: Final = 60.0
-EMPTY_IMAGE: Final = "localhost/coterie-empty:1"
 _LIBRARY_PATHS: Final = ("/usr", "/lib", "/lib64", "/etc/ld.so.cache", "/nix/store")
 _HELPER: Final = """
 import signal, socket, sys
