@@ -25,7 +25,9 @@ SPARES_MAX: Final = 16
 BLOB_BYTES_MIN: Final = 256 * 1024
 """A smaller archive is extracted as quickly as a spare is moved."""
 REFUSAL_S: Final = 86_400.0
-"""How long a job that could not use a spare neither takes nor requests any of that kind."""
+"""How long a job that could not use a spare neither takes nor requests it."""
+REFUSED_BLOBS_MAX: Final = 2
+"""A job that has refused this many versions of a cache is itself the likely cause, so it gets no other version."""
 
 
 class SpareKey(NamedTuple):
@@ -63,8 +65,8 @@ class Spares:
         self.directory = work_dir / SPARES_DIR
         self._spares: dict[SpareKey, Spare] = {}
         """Least recently used first."""
-        self._refusals: dict[tuple[str, str], float] = {}
-        """When the refusal of each job and kind ends."""
+        self._refusals: dict[tuple[str, str, str], float] = {}
+        """When the refusal of each job, kind and blob ends."""
         self._garbage: list[Path] = []
         self._removal_lock = trio.Lock()
         self._job_count = 0
@@ -106,10 +108,12 @@ class Spares:
         """Record that a job could not use the spare that it took."""
         now = trio.current_time()
         self._refusals = {refusal: end for refusal, end in self._refusals.items() if end > now}
-        self._refusals[job, key.kind] = now + REFUSAL_S
+        self._refusals[job, key.kind, key.blob] = now + REFUSAL_S
 
     def _has_refused(self, key: SpareKey, job: str) -> bool:
-        return (job, key.kind) in self._refusals and self._refusals[job, key.kind] > trio.current_time()
+        current = (refusal for refusal, end in self._refusals.items() if end > trio.current_time())
+        blobs = [blob for name, kind, blob in current if (name, kind) == (job, key.kind)]
+        return key.blob in blobs or len(blobs) >= REFUSED_BLOBS_MAX
 
     def forget(self, key: SpareKey) -> None:
         if (spare := self._spares.pop(key, None)) is not None and spare.directory is not None:

@@ -4,6 +4,7 @@ import os
 import sys
 import tempfile
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ import trio
 from coterie.runner import spare_preparer
 from coterie.runner.jobs.job_runner import filter_environment
 from coterie.runner.jobs.job_trace import JobTrace
+from coterie.runner.spares import SpareKey, Spares
 from coterie.sandbox import workspace
 from coterie.sandbox.isolation.isolation import Level
 from coterie_protocols.errors import UserError
@@ -87,6 +89,17 @@ async def test_job_that_cannot_use_a_spare_extracts_the_cache(harness: SpareHarn
     assert not await compare(harness, steps)
     await harness.preparer.prepare_all()
     assert not any("spare copy" in line for line in await harness.run_job(steps))
+
+
+async def test_job_gives_up_on_new_caches_only_after_a_second_unusable_spare(tmp_path: Path) -> None:
+    spares, offered = Spares(tmp_path), list[bool]()
+    for blob in "aabc":
+        key = SpareKey("version", "scope", blob)
+        spares.request(key, Mock(), Mock(), "job")
+        spares.publish(key, tmp_path / blob, 1)
+        offered.append(spares.take(key, "job") is not None)
+        spares.refuse(key, "job")
+    assert offered == [True, False, True, False]
 
 
 @pytest.mark.nightly
