@@ -277,6 +277,20 @@ REUSED_LINKS = register_script(
     """,
     REUSED_RUN,
 )
+REUSED_GRAPH = register_script(
+    "run/graph.js",
+    """
+    const { html, render } = await import(new URL("components.js", src));
+    const root = document.createElement("div");
+    render(html`<${it.Graph} ...${argument} />`, root);
+    return [...root.querySelectorAll(".duration")].map((node) => node.textContent);
+    """,
+    REUSED_RUN,
+)
+
+
+def test_the_graph_marks_a_reused_job(results: list[Any]) -> None:
+    assert [text == "reused" for text in results[REUSED_GRAPH]] == [True, False]
 
 
 def test_timeline_does_not_start_at_the_original_of_a_reused_job(results: list[Any]) -> None:

@@ -35,9 +35,10 @@ function Box({ run, box, onToggle }) {
 
 function Row({ run, job, label }) {
   const elapsed = job.started_at && job.ended_at ? formatDuration((Date.parse(job.ended_at) - Date.parse(job.started_at)) / 1000) : "";
+  const note = job.reused_from ? "reused" : elapsed;
   return html`<a href=${buildJobPath(run, job.id)} title=${job.id}>
     <${StatusIcon} kind=${job.status} /><span class="unseen">${job.status}: </span>
-    <span class="job-name">${label}</span>${elapsed ? html`<span class="duration">${elapsed}</span>` : null}
+    <span class="job-name">${label}</span>${note ? html`<span class="duration">${note}</span>` : null}
   </a>`;
 }
 
