@@ -130,6 +130,8 @@ class RunMetadata(_StringMap):
     """The branch of the submitted files, if it is Dependabot's and a detached HEAD or a payload hides it from `ref`."""
     artifact_reader: str = _entry()
     """A workflow of the commit that can download the artifacts of other runs."""
+    equivalent_head: str = _entry()
+    """The head of the run's pull request, if it has the same tree as the run's commit."""
     pushing_jobs: str = _entry()
     """In a shadow run, the keys of the jobs that appear to push, separated by spaces."""
     called_commits: str = _entry()

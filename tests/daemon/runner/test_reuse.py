@@ -8,6 +8,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any, Final
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -121,6 +122,7 @@ async def test_the_inputs_that_every_job_has(machine: Machine) -> None:
         ("- run: url=${GITHUB_API_URL%/api*}; exec 3<>/dev/tcp/127.0.0.1/${url##*:}; echo >&3; read <&3", "its token"),
         ("- run: 'false'\n  continue-on-error: true", "tolerated the failure"),
         ("- run: echo $GITHUB_REF", "unknown: github.ref"),
+        ("- run: echo ${{ hashFiles('.git/HEAD') }}", "unknown: github.ref, github.sha"),
         ("- run: false && docker run alpine || true", "containers"),
         ("- run: echo ['docker', 'run']", "containers"),
         ("- run: 'true'\n  env: {COTERIE_REUSE: false}", "it sets COTERIE_REUSE"),
@@ -153,6 +155,34 @@ def test_checkouts(inputs: dict[str, str], step: str, is_blocked: bool, paths: s
     trace.record_action("actions/checkout", inputs, {"repository": "me/it", "sha": "a"}, step)
     trace.record_connection()
     assert (bool(trace.obstacle), trace.paths) == (is_blocked, paths)
+
+
+HEAD: Final = "github.event.pull_request.head.sha"
+
+
+@pytest.mark.parametrize(
+    ("ref", "rest", "merge", "behind"),
+    [
+        (HEAD, "", "reused", "unknown: tree of the pull request's head"),
+        (f"{HEAD} || github.sha", "", "reused", "unknown: tree of the pull request's head"),
+        ("github.sha", "", "reused", "reused"),
+        (f"{HEAD} || 'other'", "", "another ref or repository", "another ref or repository"),
+        (HEAD, "  id: named", "unknown: github.ref, github.sha", "unknown: github.sha"),
+        (HEAD, f"- run: echo ${{{{ {HEAD} }}}}", f"unknown: {HEAD}", f"unknown: {HEAD}"),
+    ],
+)
+async def test_a_checkout_of_a_commit_with_the_same_tree(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, ref: str, rest: str, merge: str, behind: str
+) -> None:
+    monkeypatch.setattr("coterie.runner.actions.action_step.run_built_in", check_out := AsyncMock())
+    plain = build(f'- uses: actions/checkout@v4\n  with: {{ref: "${{{{ {ref} }}}}"}}\n{rest}')
+    current, outdated = (replace(plain, payload={"pull_request": {"head": {"sha": sha}}}) for sha in "cd")
+    await machine.provide(current.with_git(equivalent_head="c"))
+    assert check_out.call_args_list[0].args[2] == {"ref": "c" if HEAD in ref else GIT.sha}
+    assert (await machine.explain(plain.merged())).endswith(merge)
+    assert (await machine.explain(outdated.with_git(sha="e" * 40))).endswith(behind)
+    done = await machine.provide(replace(outdated, tree="2"))
+    assert bool(done.reuse.obstacle) == (HEAD in ref)
 
 
 @pytest.mark.parametrize(
@@ -403,8 +433,10 @@ async def test_the_image_of_a_real_job_container(machine: Machine, level: str) -
     try:
         await machine.provide(inputs)
         assert await machine.explain(inputs.merged()) == "reused"
+        await machine.provide(replace(inputs, tree="2"))  # it would get any layers that the first job has saved
+        assert await machine.explain(inputs.merged(tree="2")) == "reused"
         await run([engine, "import", "-", tag], stdin=bytes(1024))
-        assert (await machine.explain(inputs.merged())).endswith(f"unknown: image {tag}")
+        assert (await machine.explain(inputs.merged(tree="2"))).endswith(f"unknown: image {tag}")
     finally:
         await run([engine, "rmi", tag])
 

@@ -182,7 +182,10 @@ class CommitWorkflows:
         if self.subscription.get_mode(path) == "shadow":
             pushing = " ".join(await list_pushing_jobs(path, files[path], self.git, event.commit))
             request = replace(request, git=request.git | RunMetadata(pushing_jobs=pushing).drop_empty())
-        return await self._plan(request, source, event, await self._read_tree(event.commit))
+        tree, head = await self._read_tree(event.commit), get_string_at(event.payload, "pull_request", "head", "sha")
+        if head and await self.git.query_line("rev-parse", "--verify", "--end-of-options", f"{head}^{{tree}}") == tree:
+            request = replace(request, git=request.git | RunMetadata(equivalent_head=head))
+        return await self._plan(request, source, event, tree)
 
     async def _read_tree(self, commit: str) -> str:
         if commit not in self._trees:

@@ -12,6 +12,7 @@ from coterie.runner.actions.program_action import run_docker, run_javascript
 from coterie.runner.built_in.action import ActionFailed, BuiltInAction
 from coterie.runner.built_in.helper_process import find_container_problem
 from coterie.runner.jobs.job_state import JobRuntimeState
+from coterie.runner.jobs.job_trace import find_own_commit
 from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
 from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, JavaScript
@@ -36,12 +37,17 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
         step.use.post_due = True
         if not step.scope.path:
             step.job.started_actions.append(step.use)
-    inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition))
+    key = remote.key if remote and isinstance(definition, BuiltInAction) else ""
+    own_commit = find_own_commit(key, step.use.step.with_)
+    inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition, omits_ref=bool(own_commit)))
     trace = step.job.config.trace
     if isinstance(definition, BuiltInAction):
         if step.stage == "main":
             _report_unused_inputs(step, definition, inputs)
-            trace.record_action(remote.key if remote else "", inputs, step.github, step.use.step.id)
+            trace.record_action(key, inputs, step.github, step.use.step.id)
+        if own_commit:
+            trace.record_own_commit(own_commit, step.job.config.submission)
+            inputs["ref"] = interpolate(own_commit, step.contexts)  # `step.render` would make the ID an input
         await run_built_in(step, definition, inputs)
         return
     _warn_about_usage(step, definition)
@@ -65,9 +71,11 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
             assert_never(definition.runs)
 
 
-def evaluate_inputs(step: StepContext, definition: ActionFile | BuiltInAction) -> dict[str, str]:
+def evaluate_inputs(
+    step: StepContext, definition: ActionFile | BuiltInAction, omits_ref: bool = False
+) -> dict[str, str]:
     """Return the step's inputs, with defaults for the missing ones. Raise ExpressionError on failure."""
-    inputs = step.render_all(step.use.step.with_)
+    inputs = step.render_all({**step.use.step.with_, "ref": ""} if omits_ref else step.use.step.with_)
     if isinstance(definition, ActionFile):
         supplied = {name.lower() for name in inputs}
         defaults = {name: spec.default for name, spec in definition.inputs.items() if name.lower() not in supplied}

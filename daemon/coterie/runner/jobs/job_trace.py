@@ -19,14 +19,18 @@ from coterie_protocols.workflow.context_paths import (
     find_script_paths,
 )
 from coterie_protocols.workflow.expressions import Expression
-from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 ARTIFACTS: Final = "artifacts"
+HEAD_TREE: Final = "tree of the pull request's head"
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
 LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
 _ENGINE_COMMAND: Final = re.compile(rf"(?<![\w./-])(?:docker|podman)(?:-compose)?{ARGUMENT_GAP}[a-z-]")
 _CHECKOUT: Final = "actions/checkout"
+_HEAD_SHA: Final = "github.event.pull_request.head.sha"
+_OWN_COMMIT: Final = re.compile(rf"\$\{{\{{ *(?:{re.escape(_HEAD_SHA)}(?: *\|\| *github\.sha)?|github\.sha) *\}}\}}")
 
 
 class CacheLookup(NamedTuple):
@@ -81,6 +85,8 @@ class JobTrace:
 
     def record_expression(self, expression: Expression) -> None:
         self.paths.update(find_expression_paths(expression))
+        if "hashfiles" in expression.source.lower():  # it can read .git
+            self.paths |= find_program_paths(expression.source)
 
     def record_program(self, texts: Iterable[str]) -> None:
         """Record the start of a script, or of an action with these inputs."""
@@ -110,6 +116,13 @@ class JobTrace:
             self.block("it checked out another ref or repository")
         if "ref" in given or not step_id.startswith("__"):  # expressions can read the outputs `commit` and `ref`
             self.paths |= {"github.sha", "github.ref"}
+
+    def record_own_commit(self, template: str, submission: Submission) -> None:
+        """Record the result of `find_own_commit` for a step that starts."""
+        if _HEAD_SHA in template:
+            self.record_input(HEAD_TREE, True)
+            if not has_equivalent_head(submission):
+                self.block("it checked out the pull request's head, whose tree differs from that of the merge")
 
     def record_connection(self) -> None:
         """Record a connection to the job's gateway. Until another step has started, only a checkout can make one."""
@@ -152,6 +165,20 @@ class JobTrace:
                 self.block("its machine cannot observe the event file; raise the sysctl fs.inotify.max_user_instances")
             elif was_opened():
                 self.block("it read the event file")
+
+
+def find_own_commit(key: str, templates: Mapping[str, str]) -> str:
+    """Return the template of a checkout's `ref` if it can only select the run's commit or its pull request's head.
+
+    The job then depends on the tree of that commit, and not on its ID.
+    """
+    is_plain_checkout = key == _CHECKOUT and not any("${{" in name for name in templates)
+    return templates["ref"] if is_plain_checkout and _OWN_COMMIT.fullmatch(templates.get("ref", "")) else ""
+
+
+def has_equivalent_head(submission: Submission) -> bool:
+    """Return whether checking out the pull request's head gives the run's tree, as it does without a pull request."""
+    return get_string_at(submission.payload, "pull_request", "head", "sha") in ("", submission.git.equivalent_head)
 
 
 def describe_artifacts(artifacts: Iterable[Artifact]) -> object:

@@ -21,7 +21,7 @@ from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.images import predict_image_id
 from coterie.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
 from coterie.runner.jobs.job_runner import JobRequest, JobRunner
-from coterie.runner.jobs.job_trace import ARTIFACTS, describe_artifacts
+from coterie.runner.jobs.job_trace import ARTIFACTS, HEAD_TREE, describe_artifacts, has_equivalent_head
 from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.reuse.job_inputs import describe_match
 from coterie.runner.steps.step_use import JobStepFailed
@@ -54,6 +54,8 @@ class Probes:
             return digest_input(resolve_path(self.contexts, name.removeprefix(CONTEXT_PREFIX)))
         if name == ARTIFACTS:
             return digest_input(describe_artifacts(self.request.store.list_artifacts()))
+        if name == HEAD_TREE:
+            return digest_input(has_equivalent_head(self.request.config.submission))
         kind, _, subject = name.partition(" ")
         probe = {
             "action": self._find_commit,
