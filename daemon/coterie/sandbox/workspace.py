@@ -170,6 +170,11 @@ def make_workspace(workspace: Workspace) -> None:
         workspace.support.mkdir(exist_ok=True)
         workspace.system_temp.mkdir()
         workspace.system_temp.chmod(0o1777)
+        if workspace.has_fixed_paths:
+            # The job's other users, as in `sudo -u`, use the fixed paths. The machine's would have to pass the root.
+            workspace.root.chmod(0o700)
+            for directory in (workspace.source, *workspace.source.parents[:3], workspace.temp, workspace.tools):
+                directory.chmod(0o755)
 
 
 def link_repository_name(workspace: Workspace, repository: str) -> None:

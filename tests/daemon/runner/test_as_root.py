@@ -30,6 +30,7 @@ NOBODY = 65534
         (["-upostgres", "--", "psql"], {"u": "postgres"}, ["psql"]),
         (["--preserve-env=PATH", "--user=me", "A=1", "env"], {"u": "me"}, ["A=1", "env"]),
         (["--user", "me", "id"], {"u": "me"}, ["id"]),
+        (["--login", "-u", "me", "--shell", "id"], {"i": "", "u": "me", "s": ""}, ["id"]),
         (["-v"], {"v": ""}, []),
     ],
 )
@@ -52,6 +53,22 @@ def test_parses_replaced_packages_from_apt_simulation() -> None:
         "NOTE: x\nInst jq [1.6-2] (1.6-3 Debian:12 [amd64])\nInst new (1.0 Debian:12 [all])\nRemv old [3]\nConf jq (1)"
     )
     assert parse_replaced_packages(simulation) == ["jq", "old"]
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        ("fr_FR", ["fr_FR ISO-8859-1"]),
+        ("fr_FR.utf8", ["fr_FR.UTF-8 UTF-8"]),
+        ("en_IN.UTF-8", ["en_IN UTF-8"]),
+        ("fr", ["fr_CA.UTF-8 UTF-8", "fr_FR.UTF-8 UTF-8"]),
+        ("f", []),
+        ("--purge", []),
+    ],
+)
+def test_locale_names_mean_the_same_as_on_ubuntu(name: str, expected: list[str]) -> None:
+    supported = "en_IN UTF-8\nfr_CA.UTF-8 UTF-8\nfr_FR.UTF-8 UTF-8\nfr_FR ISO-8859-1\n"
+    assert as_root.find_locales(name, supported) == expected
 
 
 def run_unprivileged(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -88,6 +105,10 @@ def test_unprivileged_sudo_runs_the_command_and_explains_failures(tmp_path: Path
     assert failed.returncode == 3
     [line] = failed.stderr.splitlines()
     assert line.startswith("sudo sh: jobs do not have root privileges on this machine; run the job in a `container`")
+
+
+def test_sudo_can_run_sudo(tmp_path: Path) -> None:
+    assert run_unprivileged(tmp_path, "sudo", "sudo", "-E", "echo", "twice").stdout == "twice\n"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="switching users requires root")

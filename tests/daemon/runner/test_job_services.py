@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation import isolation
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.sandbox.processes.masking import set_account
+from coterie.sandbox.workspace import Workspace, make_workspace
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user's overlays take a minute to prepare")
@@ -87,6 +89,46 @@ systemctl is-active it || sudo systemctl start absent || echo "code $?"
     harness = await run_scripts(tmp_path, start, stop)
     assert {"active", "inactive", "code 5"} <= set(harness.log.lines)
     assert "cannot start absent: it is not installed; run `sudo apt-get install absent`" in harness.log.text
+
+
+@needs_root
+async def test_a_login_shell_of_sudo_is_bash_in_the_users_home(tmp_path: Path) -> None:
+    script = """
+sudo useradd --create-home of-the-job
+echo '[[ -w . ]] && pwd' | sudo --login -u of-the-job
+sudo -iu nobody echo no home
+"""
+    assert {"/home/of-the-job", "no home"} <= set((await run_scripts(tmp_path, script)).log.lines)
+
+
+@needs_root
+@pytest.mark.needs_tool("locale-gen")
+async def test_locale_gen_generates_the_locales_in_its_arguments(tmp_path: Path) -> None:
+    harness = await run_scripts(tmp_path, "sudo locale-gen fr_FR", "LC_ALL=fr_FR date -d @0 +%B")
+    assert "janvier" in harness.log.lines
+
+
+@needs_root
+@pytest.mark.needs_tool("pg_createcluster")
+async def test_the_jobs_user_logs_in_to_postgresql_although_it_appears_to_be_root(tmp_path: Path) -> None:
+    script = """
+USER=ada sudo systemctl start postgresql
+sudo -iu postgres psql -c 'CREATE USER ada; CREATE USER bo'
+for user in ada bo; do psql -U $user -At -c 'SELECT user' postgres || echo "not $user"; done
+"""
+    assert {"ada", "not bo"} <= set((await run_scripts(tmp_path, script)).log.lines)
+
+
+@needs_root
+async def test_other_users_of_the_job_can_read_its_files(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    request.addfinalizer(partial(os.umask, os.umask(0o077)))  # as in the systemd service
+    script = "for file in {$PWD,$RUNNER_TEMP,$RUNNER_TOOL_CACHE}/it; do touch $file; sudo -u nobody cat $file; done"
+    await run_scripts(tmp_path, script)
+
+
+def test_other_users_of_the_machine_cannot_reach_the_jobs_files(tmp_path: Path) -> None:
+    make_workspace(workspace := Workspace(tmp_path / "1", "app"))
+    assert workspace.root.stat().st_mode & 0o777 == 0o700
 
 
 def list_postgresql_files() -> dict[Path, int]:

@@ -22,6 +22,7 @@ from typing import NoReturn
 COMMANDS = ("sudo", "apt-get", "apt")
 _SUDO_VALUE_OPTIONS = frozenset("CDRTUghprtu")
 _SUDO_LONG_OPTIONS = {"--user": "u", "--group": "g", "--chdir": "D", "--host": "h", "--prompt": "p"}
+_SUDO_SHELL_OPTIONS = {"--login": "i", "--shell": "s"}
 _APT_VALUE_OPTIONS = ("-o", "-c", "-t", "-a", "--option", "--config-file", "--target-release", "--host-architecture")
 _APT_MAINTENANCE_COMMANDS = ("update", "upgrade", "dist-upgrade", "full-upgrade", "autoremove", "autoclean", "clean")
 _APT_DEFAULT_OPTIONS = ("-o", "APT::Get::Assume-Yes=true", "-o", "APT::Sandbox::User=root")
@@ -33,6 +34,8 @@ _OWNERSHIP_COMMANDS = ("chown", "chgrp")
 """Commands whose arguments may name users that are not mapped in the root namespace."""
 _BIN_DIR = "/usr/bin"
 _INIT_DIR = "/etc/init.d"
+_SUPPORTED_LOCALES = "/usr/share/i18n/SUPPORTED"
+_ENABLED_LOCALES = "/etc/locale.gen"
 _APT_INDEX_TRIGGERS = ("/var/lib/man-db/auto-update", "/etc/apt/apt.conf.d/50appstream")
 """Files that make apt index man pages and AppStream data.
 
@@ -48,8 +51,11 @@ _DPKG_FORMAT = "${Package}\t${db:Status-Status}\t${Provides}\n"
 
 def main() -> None:
     """Emulate the command that the first argument names."""
-    name, arguments = sys.argv[1], sys.argv[2:]
-    sys.exit(_run_sudo(arguments) if name == "sudo" else _run_apt(name, arguments))
+    sys.exit(_emulate(sys.argv[1], sys.argv[2:]))
+
+
+def _emulate(name: str, arguments: list[str]) -> int:
+    return _run_sudo(arguments) if name == "sudo" else _run_apt(name, arguments)
 
 
 def _run_sudo(arguments: list[str]) -> int:
@@ -58,7 +64,9 @@ def _run_sudo(arguments: list[str]) -> int:
         name, _, value = command.pop(0).partition("=")
         os.environ[name] = value
     if options.keys() & {"s", "i"}:
-        command = ["/bin/sh", *(["-c", " ".join(map(_escape_word, command))] if command else [])]
+        # No profile is loaded, because it would remove the job's commands from PATH.
+        shell = shutil.which("bash") or "/bin/sh"
+        command = [shell, *(["-c", " ".join(map(_escape_word, command))] if command else [])]
     if not command:
         return 0
     if "D" in options:
@@ -69,11 +77,13 @@ def _run_sudo(arguments: list[str]) -> int:
             return report_error("sudo", f"jobs cannot run as user {user} on this machine; {SUBUID_HINT}")
         become_root()
         _switch_user(user)
+        if "i" in options and "D" not in options and os.access(os.environ["HOME"], os.X_OK):
+            os.chdir(os.environ["HOME"])
         _exec(command)
     if os.path.dirname(command[0]) == _INIT_DIR and REMEDY_VARIABLE in os.environ:
         command = ["service", os.path.basename(command[0]), *command[1:]]
     if command[0] in COMMANDS:
-        return _run_apt(command[0], command[1:])
+        return _emulate(command[0], command[1:])
     if not may_change_machine():
         code = _run(command)
         if code:  # the failure may be unrelated or expected, so this is not an annotation
@@ -87,7 +97,28 @@ def _run_sudo(arguments: list[str]) -> int:
     ):
         return 0
     become_root()
+    if os.path.basename(command[0]) == "locale-gen" and command[1:] and REMEDY_VARIABLE in os.environ:
+        _enable_locales(command[1:])
     return _exec(command)
+
+
+def _enable_locales(names: list[str]) -> None:
+    """List locales in the settings of `locale-gen`. Unlike Ubuntu's version, Debian's ignores its arguments."""
+    try:
+        with open(_SUPPORTED_LOCALES) as source, open(_ENABLED_LOCALES, "r+") as settings:
+            supported, enabled = source.read(), settings.read().splitlines()
+            entries = {entry for name in names for entry in find_locales(name, supported)}
+            print("", *sorted(entries.difference(enabled)), sep="\n", file=settings)
+    except OSError as error:
+        print(f"::warning::locale-gen: cannot enable the locales ({error}); generate them on the machine", flush=True)
+
+
+def find_locales(name: str, supported: str) -> list[str]:
+    """Return the lines of `supported` that a locale or a language selects."""
+    stem = re.sub(r"(?i)\.utf-?8$", "", name)
+    exact = rf"{re.escape(name)} .*" if stem == name else rf"{re.escape(stem)}(?:\.UTF-8)? UTF-8"
+    variants = rf"{re.escape(name)}[._@]\S* UTF-8"
+    return re.findall(f"(?m)^{exact}$", supported) or re.findall(f"(?m)^{variants}$", supported)
 
 
 def _escape_word(word: str) -> str:
@@ -107,6 +138,8 @@ def parse_sudo_arguments(arguments: list[str]) -> tuple[dict[str, str], list[str
             name, equals, value = option.partition("=")
             if name in _SUDO_LONG_OPTIONS:
                 options[_SUDO_LONG_OPTIONS[name]] = value if equals or not remaining else remaining.pop(0)
+            elif name in _SUDO_SHELL_OPTIONS:
+                options[_SUDO_SHELL_OPTIONS[name]] = ""
             continue
         for value_start, letter in enumerate(option[1:], 2):
             options[letter] = ""

@@ -27,6 +27,7 @@ PACKAGES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("gem", "rake"), "ruby"),
     **dict.fromkeys(("go", "gofmt"), "golang-go"),
     **dict.fromkeys(("java", "javac"), "default-jdk"),
+    **dict.fromkeys(("locale-gen", "update-locale"), "locales"),
     **dict.fromkeys(("pip", "pip3"), "python3-pip"),
     **dict.fromkeys(("psql", "pg_isready"), "postgresql-client"),
     **dict.fromkeys(("scp", "ssh", "ssh-keygen"), "openssh-client"),

@@ -23,6 +23,7 @@ from coterie.runner.job_helpers.services.units import Unit
 _CLUSTERS_DIR: Final = Path("/etc/postgresql")
 _POSTGRESQL_DIR: Final = Path("/usr/lib/postgresql")
 _REDIS_SETTINGS: Final = Path("/etc/redis/redis.conf")
+_PEER_RULE: Final = re.compile(rb"(?m)^local\s+all\s+all\s+peer$")
 _LOST_EDIT: Final = (
     "The edit of {} has no effect: jobs cannot read the machine's version, so the file was empty. "
     "Edit it after starting PostgreSQL, and then restart the service."
@@ -52,6 +53,8 @@ class PostgreSql(InitScript):
     def start(self) -> None:
         find_account("postgres")
         self._replace_machines_clusters()
+        for rules in _CLUSTERS_DIR.glob("*/*/pg_hba.conf"):
+            _admit_user(rules, os.environ.get("USER", "root"))
         super().start()
 
     def _replace_machines_clusters(self) -> None:
@@ -78,6 +81,16 @@ class PostgreSql(InitScript):
         version, data = cluster.parent.name, str(STATE_DIR / "postgresql")
         Path(f"/var/log/postgresql/postgresql-{version}-main.log").unlink(missing_ok=True)
         self._launcher.run(("pg_createcluster", "--datadir", data, *options, version, "main", "--", "--no-sync"))
+
+
+def _admit_user(rules: Path, user: str) -> None:
+    """Admit the job's user on the job's private socket, where peer authentication would mistake it for root.
+
+    A user name map would make the file invalid once a step replaces `peer` with another method.
+    """
+    rule, content = os.fsencode(f'local all "{user}" trust\n'), rules.read_bytes()
+    if user != "root" and rule not in content:
+        rules.write_bytes(_PEER_RULE.sub(lambda match: rule + match[0], content))
 
 
 def _restore_settings(file: Path, content: bytes) -> None:
