@@ -32,6 +32,10 @@ runs: {using: composite, steps: [{if: inputs.images == 'true', shell: bash, run:
 """,
     "web/Dockerfile": "FROM alpine\nRUN true",
     "web/new.Dockerfile": "FROM alpine\nRUN <<EOF\ntrue\nEOF",
+    "uv/Dockerfile": "FROM alpine\nWORKDIR /app\nRUN --mount=type=cache,target=/c \\\n --mount=src=a,target=a true",
+    "uv/compose.yml": "services: {app: {build: .}}",
+    "uv/inherited": "FROM golang\nRUN --mount=target=. tool --network=none",
+    "uv/secret": "FROM alpine\nRUN --mount=type=secret,id=a,env=A true",
     "web/linked.Dockerfile": "FROM alpine\nCOPY --chown=1 --link . /",
     "web/compose.yml": """
 x-app: &app {build: {dockerfile: linked.Dockerfile}}
@@ -195,6 +199,11 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker swarm init"), "docker swarm init is not"),
         (run("docker run --pid host app"), "--pid host is not"),
         (run("docker run --link=db app"), "--link is not"),
+        (run("docker build uv; docker run -u 65534 app"), ""),
+        (run("cd uv; docker compose build"), "Compose builds a Dockerfile with a relative mount target"),
+        (run("docker build -f uv/inherited uv"), "has a relative mount target"),
+        (run("docker build -f uv/secret uv"), "secret mount with `env`"),
+        (run("docker run --user 100000:0 app"), "user ID 100000"),
         (run("docker build --check ."), "cannot check"),
         (run("cd web && docker compose up --wait"), "Dockerfile with --link"),
         (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile with --link"),
@@ -216,7 +225,12 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
     ],
 )
 def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, problem: str) -> None:
-    facts = {"podman_version": (4, 3, 1), "platforms": ["linux/amd64"], "runs_as_root": False}
+    facts = {
+        "podman_version": (4, 3, 1),
+        "platforms": ["linux/amd64"],
+        "runs_as_root": False,
+        "subordinate_id_count": 65536,
+    }
     problems = predict(steps, job_engine_remedy="", has_docker_plugin=lambda _: True, **facts)
     assert [problem in found for found in problems] == [True] * bool(problem), problems
 

@@ -11,8 +11,9 @@ from coterie.local.prediction.compose_builds import list_compose_builds
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
-from coterie.runner.job_helpers.buildx.dockerfile import LINK_FLAG
+from coterie.runner.job_helpers.buildx.dockerfile import RELATIVE_TARGET, adapt_dockerfile, list_flags
 from coterie.runner.job_helpers.buildx.options import parse_options
+from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
 from coterie_protocols.errors import UserError
 
 BUILD_CHARS_MAX: Final = 8192
@@ -23,7 +24,19 @@ _COMMANDS: Final = (("pause",), ("top",), ("compose", "pause"), ("compose", "top
 _HEREDOC: Final = re.compile(r"^[ \t]*(?:RUN|COPY|ADD)[ \t]+(?:--\S+[ \t]+)*<<-?[\"']?\w", re.I | re.M)
 _RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
 _HEREDOC_PODMAN: Final = (4, 8)
-_LINK_PODMAN: Final = (5, 6)
+_NEWER_FLAGS: Final = (
+    ("a relative mount target", rb"RUN --mount.*" + RELATIVE_TARGET.pattern, (4, 4)),
+    ("RUN --network", rb"RUN --network=", (4, 5)),
+    ("--checksum", rb"ADD --checksum=", (4, 8)),
+    ("--start-interval", rb"HEALTHCHECK --start-interval=", (5, 2)),
+    ("--exclude", rb"(?:COPY|ADD) --exclude=", (5, 3)),
+    ("--parents", rb"COPY --parents\b", (5, 5)),
+    ("--link", rb"(?:COPY|ADD) --link\b", (5, 6)),
+    ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", (6, 0)),
+)
+"""Flags in Dockerfiles, with the first Podman that has each. Source: Buildah's CHANGELOG.md."""
+_IMAGE_USER: Final = re.compile(r"^[ \t]*USER[ \t]+(\d{4,10})\b", re.I | re.M)
+_NUMERIC_USER: Final = re.compile(r" (?:-u ?|--user[ =])(\d{4,10})\b")
 _OWN_USER: Final = re.compile(r"(?:^| )(?:-u ?|--user[ =])\$(?:\(\)|\{?UID\b)")
 """The words of a command have `$()` in place of `$(id -u)`."""
 _BIND_MOUNT: Final = re.compile(r"(?:^| )(?:(?:-v ?|--volume[ =])[$./~]\S*(?<!:ro)(?!\S)|--mount[ =]\S*type=bind)")
@@ -41,7 +54,7 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
         yield from _inspect_build(words[1:], call.directory, machine, files)
     elif words[:1] == ("compose",):
         for dockerfile, may_skip in list_compose_builds(words[1:], call.directory, files):
-            for obstacle in _inspect_syntax(dockerfile, machine, keeps_link=True):
+            for obstacle in _inspect_syntax(dockerfile, machine, is_compose=True):
                 yield replace(obstacle, is_conditional=may_skip)
     elif words[:1] in (("run",), ("create",)):
         text = " ".join(words)[:BUILD_CHARS_MAX]
@@ -49,6 +62,7 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
             problem = "a container with --user $(id -u) cannot write to the subdirectories of a bind mount"
             fix = "remove --user on this machine, where a container's root is the user of the steps"
             yield Obstacle("sandbox", problem, fix, is_conditional=True)
+        yield from _inspect_users(_NUMERIC_USER.findall(text), machine)
         if "--pid=host" in words or ("--pid", "host") in pairwise(words):
             yield _report_missing((words[0], "--pid host"))
         if any(word.partition("=")[0] == "--link" for word in words):
@@ -59,18 +73,32 @@ def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
     return Obstacle("tool", f"docker {' '.join(command)} is not available in the job's own engine", fix)
 
 
-def _inspect_syntax(dockerfile: str, machine: Machine, *, keeps_link: bool) -> Iterator[Obstacle]:
+def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> Iterator[Obstacle]:
     if _HEREDOC.search(dockerfile) and () < machine.podman_version < _HEREDOC_PODMAN:
         yield Obstacle(
             "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
         )
-    if (
-        keeps_link
-        and LINK_FLAG.search(dockerfile.encode(errors="replace"))
-        and () < machine.podman_version < _LINK_PODMAN
-    ):
-        fix = "remove --link, build the image with `docker build`, or install Podman 5.6 or later"
-        yield Obstacle("tool", "Compose builds a Dockerfile with --link, which this Podman lacks", fix)
+    content = dockerfile.encode(errors="replace")
+    adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, has_platform=False)[0])
+    original = list_flags(content) if is_compose else []
+    for name, pattern, version in _NEWER_FLAGS:
+        if not (
+            any(re.match(pattern, flag) for flag in (*adapted, *original)) and () < machine.podman_version < version
+        ):
+            continue
+        upgrade = f"install Podman {version[0]}.{version[1]} or later"
+        if any(re.match(pattern, flag) for flag in adapted):
+            yield Obstacle("tool", f"a Dockerfile has {name}, which this Podman lacks", f"avoid {name}, or {upgrade}")
+        else:
+            fix = f"avoid {name}, build the image with `docker build`, or {upgrade}"
+            yield Obstacle("tool", f"Compose builds a Dockerfile with {name}, which this Podman lacks", fix)
+    yield from _inspect_users(_IMAGE_USER.findall(dockerfile), machine)
+
+
+def _inspect_users(ids: Sequence[str], machine: Machine) -> Iterator[Obstacle]:
+    if ids and (highest := max(map(int, ids))) > machine.subordinate_id_count:
+        problem = f"containers cannot have the user ID {highest}"
+        yield Obstacle("sandbox", problem, MORE_IDS_REMEDY, is_conditional=True)
 
 
 def _inspect_build(
@@ -85,7 +113,7 @@ def _inspect_build(
             yield Obstacle("tool", f"the job's own engine refuses a build ({error.message})", _USE_DOCKER)
         return
     dockerfile = files.read(directory, options.file or os.path.join(options.context, "Dockerfile"))
-    yield from _inspect_syntax(dockerfile, machine, keeps_link=False)
+    yield from _inspect_syntax(dockerfile, machine, is_compose=False)
     architectures = {platform.split("/")[1] for platform in machine.platforms}
     wanted = (match[1] for platform in options.platforms if (match := re.fullmatch(r"linux/(\w+)(?:/\w+)?", platform)))
     if _RUN.search(dockerfile) and (missing := sorted(set(wanted) - architectures)):

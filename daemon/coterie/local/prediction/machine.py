@@ -24,6 +24,7 @@ from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
+from coterie.sandbox.processes.users import read_subordinate_ids
 from coterie.sandbox.workspace import Workspace
 
 SUDO_S_MAX: Final = 10.0
@@ -160,6 +161,10 @@ class Machine:
     @cached_property
     def runs_as_root(self) -> bool:
         return os.geteuid() == 0
+
+    @cached_property
+    def subordinate_id_count(self) -> int:
+        return ids[2] if (ids := read_subordinate_ids()) else 0
 
     @cached_property
     def packages(self) -> set[str]:

@@ -21,6 +21,8 @@ _STRICT_HINT: Final = (
     "owner can allow a host with `untrusted_reaches`."
 )
 _NOT_STARTED_HINT: Final = "The container did not start. To see why, run the same command with `podman`."
+_ID_ERRORS: Final = ("cannot setresuid to", "cannot setresgid to", "insufficient UIDs or GIDs")
+MORE_IDS_REMEDY: Final = "use a lower ID, or run Coterie as a user with a larger range in /etc/subuid and /etc/subgid"
 _DOCKER_ERRORS: Final = ("connect to the Docker daemon", "connect to the docker API", "newuidmap")
 
 
@@ -38,6 +40,8 @@ def build_failure_hints(confinement: Confinement, engine_remedy: str = "") -> Ma
         hints |= dict.fromkeys(_CONNECTION_ERRORS, _STRICT_HINT)
     if not engine_remedy and confinement.subordinate:
         hints["unable to upgrade to tcp"] = _NOT_STARTED_HINT
+        id_hint = f"Containers have {confinement.subordinate[2]} user and group IDs: {MORE_IDS_REMEDY}."
+        hints |= dict.fromkeys(_ID_ERRORS, id_hint)
     if engine_remedy and confinement.level != "host":
         hints |= dict.fromkeys(_DOCKER_ERRORS, f"The job has no container engine of its own: {engine_remedy}.")
     return hints
