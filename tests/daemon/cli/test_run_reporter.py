@@ -29,6 +29,19 @@ def test_prints_the_last_lines_of_failed_steps(capsys: pytest.CaptureFixture[str
     assert lines[-1] == "  test 29"
 
 
+@pytest.mark.parametrize(("service_lines", "is_buried"), [(2, False), (100, True)])
+def test_service_logs_can_bury_a_failure(service_lines: int, is_buried: bool) -> None:
+    reporter = LineReporter(2, quiet=False, verbose=False)
+    reporter.on_job_started("it")
+    reporter.on_step_started("it", "Check", 0)
+    for line in ("##[endgroup]", *["checking"] * 100):
+        reporter.on_line("it", line)
+    reporter.on_step_finished("it", StepResult(("a",), "main", "Check", "failure", "failure"))
+    for line in ("##[group]Service database", *["ready"] * service_lines):
+        reporter.on_line("it", line)
+    assert reporter.is_failure_buried == is_buried
+
+
 def test_strips_colors_when_output_is_not_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     reporter = LineReporter(2, quiet=False, verbose=False)
     reporter.on_job_started("it")

@@ -231,7 +231,7 @@ def run_request(
         if reporter.summaries and not only_failures:
             print()
             print_markdown(join_summaries(reporter.summaries, named=len(run.jobs) > 1))
-        if len(run.jobs) > 1 and not only_failures:
+        if (len(run.jobs) > 1 or reporter.is_failure_buried) and not only_failures:
             print_failures(reporter.failed)
         print_summary(run.jobs, run.attempt, status, time.monotonic() - started_at, only_failures)
         if run.is_debugged:

@@ -68,6 +68,12 @@ class LineReporter:
         """The Markdown summaries written by steps, by job."""
         self.failed: dict[str, FailedStep] = {}
         """The failed step of each job, excluding steps with continue-on-error."""
+        self._lines_since_failure = 0
+
+    @property
+    def is_failure_buried(self) -> bool:
+        """Whether later output, such as the logs of services, has pushed the first failed step out of view."""
+        return self._lines_since_failure > FAILURE_LINES
 
     def on_job_started(self, job: str) -> None:
         """Assign the job a color."""
@@ -137,6 +143,8 @@ class LineReporter:
 
     def _print(self, job: str, text: str) -> None:
         state = self._jobs[job]
+        if self.failed and not self._quiet:
+            self._lines_since_failure += 1
         print_text(state.prefix + INDENT * state.depth + text)
 
 
