@@ -55,12 +55,14 @@ jobs:
           docker buildx build --quiet --tag app .
           test "$(podman run --rm app stat -c %u /owned)" = 70
           docker compose run --rm -T client
+          database=$(docker compose ps --quiet db)
           curl --fail --silent --output /dev/null localhost:5432/true
           test $(docker compose -f compose.yml port db 80),$(docker-compose port db 80) = 0.0.0.0:5432,0.0.0.0:5432
           docker run --rm --volume "$PWD:/out" --user 65534:65534 app cp /out/ci.yml /out/copy
           docker run --rm --name again app sh -c 'exit 7' || echo "docker exited with $?."
           docker run --rm --name again app true
           docker-compose run --rm -T client sh -c 'exit 8' || echo "Compose exited with $?."
+          test $database = $(docker compose ps --quiet db)
           docker run --rm -v "$PWD:/out" app sh -c 'cd /out && mkdir -m 700 made && touch made/x && chown -R 70 made'
       - name: A privileged container gains nothing
         run: |

@@ -43,8 +43,23 @@ class PodmanApi:
         with closing(self._request(f"/images/prune?{query}", "POST")) as response:
             return (json.load(response) or []) if response.status == HTTPStatus.OK else None
 
-    def _request(self, path: str, method: str = "GET") -> HTTPResponse:
+    def list_containers(self, path: str) -> list[dict[str, Any]] | None:
+        """Return the containers at a `path` of Docker's API, or None on failure.
+
+        Podman 4.3 reports the name of a network as its ID, which makes Compose recreate running containers.
+        """
+        with closing(self._request(path, prefix="")) as response, closing(self._request("/networks/json")) as networks:
+            if response.status != HTTPStatus.OK or networks.status != HTTPStatus.OK:
+                return None
+            containers: list[dict[str, Any]] = json.load(response)
+            ids = {network["name"]: network["id"] for network in json.load(networks)}
+        for container in containers:
+            for endpoint in (container["NetworkSettings"]["Networks"] or {}).values():
+                endpoint["NetworkID"] = ids.get(endpoint["NetworkID"], endpoint["NetworkID"])
+        return containers
+
+    def _request(self, path: str, method: str = "GET", prefix: str = _PREFIX) -> HTTPResponse:
         connection = HTTPConnection("localhost")
         connection.sock = self.connect()
-        connection.request(method, _PREFIX + path, headers={"Connection": "close"})
+        connection.request(method, prefix + path, headers={"Connection": "close"})
         return connection.getresponse()

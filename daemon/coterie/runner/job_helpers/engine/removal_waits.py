@@ -3,7 +3,8 @@
 The client waits for the container's removal, and Podman 4.3 answers that request with the exit code 0. This module
 answers it instead, from Podman's events. It also answers two requests on which `docker system prune` would fail: to
 prune the build cache, which Podman does not have, and to prune images that have tags. It corrects the registry's
-address in a login, copies all other traffic unchanged, and protects nothing.
+address in a login, and the network IDs in Compose's lists of containers. It copies all other traffic unchanged, and
+protects nothing.
 """
 
 import json
@@ -21,6 +22,7 @@ from coterie.sandbox.processes.socket_copy import CHUNK_BYTES, copy_until_eof
 _WAIT_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/([\w.-]+)/wait\?condition=removed HTTP/1\.1\r\n")
 _PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build/prune[? ]")
 _IMAGE_PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/images/prune\?filters=([^& ]+) ")
+_COMPOSE_LIST_REQUEST: Final = re.compile(rb"GET ((?:/v[\d.]+)?/containers/json\?[!-~]*com\.docker\.compose[!-~]*) ")
 _LOGIN_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/auth[? ]")
 _REQUEST: Final = re.compile(rb"[A-Z]+ /")
 _ADDRESS_WITH_PATH: Final = re.compile(rb'("serveraddress":\s*"(?:https?://)?[^"/]+)(?<!:)/[^"]*"', re.I)
@@ -58,7 +60,7 @@ class RemovalWaits:
                     if request and (container := self._api.inspect(request[1].decode()).get("Id")):
                         self._answer(client, container)
                         break
-                    if (report := self._prune(chunk)) is not None:
+                    if (report := self._build_response(chunk)) is not None:
                         client.sendall(_RESPONSE_HEAD + json.dumps(report).encode())
                         break
                     if _REQUEST.match(chunk):
@@ -68,8 +70,10 @@ class RemovalWaits:
                 podman.shutdown(socket.SHUT_WR)
             responses.join()
 
-    def _prune(self, head: bytes) -> dict[str, object] | None:
-        """Return the answer to a request to prune, or None to leave the request to Podman."""
+    def _build_response(self, head: bytes) -> object:
+        """Return the answer to a request, or None to leave the request to Podman."""
+        if request := _COMPOSE_LIST_REQUEST.match(head):
+            return self._api.list_containers(request[1].decode())
         if _PRUNE_REQUEST.match(head):
             return {}
         if not (request := _IMAGE_PRUNE_REQUEST.match(head)):
