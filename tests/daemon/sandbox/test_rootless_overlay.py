@@ -141,6 +141,14 @@ def test_skeleton_is_updated_when_packages_change(tmp_path: Path, monkeypatch: p
         assert Path(f"{skeleton}{system_dir}/{name}").is_dir() == expected
 
 
+def test_skeleton_is_updated_when_subordinate_ids_change(machine: Path) -> None:
+    skeleton, ids = machine / "own/machine", machine / "etc/subuid"
+    for text in ("", "ada:100000:65536\n"):
+        ids.write_text(text)
+        update_skeleton(skeleton, (str(ids.parent),))
+        assert Path(f"{skeleton}{ids}").read_text() == text
+
+
 def test_skeleton_ignores_directories_that_disappear(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (installed := tmp_path / "status").touch()
     monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)

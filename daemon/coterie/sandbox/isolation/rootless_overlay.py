@@ -9,6 +9,7 @@ directories without extra privileges. The skeleton is created before the first j
 import fcntl
 import os
 import shutil
+import zlib
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -24,6 +25,8 @@ from coterie.system.locations import get_default_data_dir
 
 _SYSTEM_DIRS: Final = ("/usr", "/etc", "/opt", "/var")
 _CONFIG_DIR: Final = "/etc"
+_WATCHED_SETTINGS: Final = ("subuid", "subgid", "passwd", "group", "hosts", "ssl/certs/ca-certificates.crt")
+"""Files that an administrator changes without a package, and whose outdated copies would make jobs fail."""
 _DPKG_DIRS: Final = ("/var/lib/dpkg", "/var/cache/debconf", "/var/lib/ucf")
 _APT_LISTS_DIR: Final = "/var/lib/apt/lists"
 _EMPTY_FILES: Final = (
@@ -117,7 +120,9 @@ async def _report_progress(write: Callable[[str], None]) -> None:
 
 
 def _compute_stamp() -> str:
-    return f"{_DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION}"
+    files = (Path(_CONFIG_DIR, name) for name in _WATCHED_SETTINGS)
+    checksums = [zlib.crc32(file.read_bytes()) for file in files if os.access(file, os.R_OK)]
+    return f"{_DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION} {checksums}"
 
 
 def _is_current(skeleton_dir: Path) -> bool:
@@ -128,7 +133,7 @@ def _is_current(skeleton_dir: Path) -> bool:
 
 
 def update_skeleton(skeleton_dir: Path, directories: tuple[str, ...] = _SYSTEM_DIRS) -> None:
-    """Create the skeleton, or update it if the host's installed packages have changed."""
+    """Create the skeleton, or update it if the host's installed packages or _WATCHED_SETTINGS have changed."""
     if _is_current(skeleton_dir):
         return
     skeleton_dir.mkdir(parents=True, exist_ok=True)
