@@ -202,3 +202,10 @@ async def test_dependabots_commit_is_checked_out_only_on_request(
     plan = replace(plan, event=event, git=git)
     await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
     assert ("without a source tree" if is_allowed else "refusing to check out Dependabot's code") in harness.log.text
+
+
+def test_a_space_that_the_input_loses_does_not_hide_dependabots_branch() -> None:
+    branch: Json = {"ref": f"{BUMP}\u00a0", "sha": HEAD}
+    assert selects_dependabot("pull_request_target", {"pull_request": {"base": branch}}, BUMP)
+    merged: dict[str, Json] = {"pull_request": {"head": branch, "merged": True}}
+    assert find_approved_target("pull_request", merged, "me/it", BUMP, is_own=True) == (f"refs/heads/{BUMP}", HEAD)

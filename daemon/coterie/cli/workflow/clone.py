@@ -22,8 +22,8 @@ class Clone:
     commit: str
 
     def query(self, *arguments: str) -> list[str]:
-        """Run git, and return the words of its output."""
-        return query_git(self.directory, *arguments).split()
+        """Run git, and return the lines of its output."""
+        return [line for line in query_git(self.directory, *arguments).split("\n") if line]
 
     def identify(self, rows: Iterable[RunRowDocument]) -> set[str]:
         """Return the names of the repositories among `rows` that this is a clone of.

@@ -166,13 +166,14 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
 def _find_dependabot_branch(directory: Path) -> str:
     """Return the ref of a local or remote branch of Dependabot's that ends at HEAD, if there is one."""
     refs = _run_query(directory, ("for-each-ref", "--format=%(refname)", "--points-at=HEAD", _LOCAL, "refs/remotes/"))
-    names = (re.sub(r"^refs/remotes/[^/]+/", _LOCAL, name) for name in refs.splitlines())
+    names = (re.sub(r"^refs/remotes/[^/]+/", _LOCAL, name) for name in refs.split("\n"))
     return next(filter(is_dependabot_branch, names), "")
 
 
 def _find_default_branch(ref_listing: str) -> tuple[str, str]:
     """Return the name and head commit of the origin's default branch, or else of a local main or master."""
-    refs = {name: (target, commit) for name, target, commit in (line.split(" ") for line in ref_listing.splitlines())}
+    rows = (line.split(" ") for line in ref_listing.split("\n") if line)
+    refs = {name: (target, commit) for name, target, commit in rows}
     target, commit = refs.get(f"{_REMOTE}HEAD", ("", ""))
     if target:
         return target.removeprefix(_REMOTE), commit

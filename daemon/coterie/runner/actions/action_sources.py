@@ -345,7 +345,7 @@ async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
     format_options = ("--format=%(refname) %(if)%(*objectname)%(then)%(*objectname)%(else)%(objectname)%(end)",)
     names = [f"refs/{kind}/{action.ref}" for kind in ("tags", "heads", "remotes/origin")]
     output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
-    commits = dict(line.split(" ", 1) for line in output.splitlines())
+    commits = dict(line.split(" ", 1) for line in output.split("\n") if line)
     ref_commit = next((commits[name] for name in names if name in commits), None)
     if ref_commit is not None and not is_commit_id(action.ref):  # a tag must not pose as a pinned commit
         return ref_commit
@@ -372,7 +372,7 @@ async def _resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[s
     output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX, base_env=env)
     if is_commit_id(action.ref):
         return action.ref
-    commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.splitlines())}
+    commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.split("\n") if line)}
     ref_commit = next((commits[name] for name in names if name in commits), None)
     if ref_commit is not None:
         return ref_commit

@@ -103,7 +103,7 @@ def _find_fork_change(event: str, payload: Mapping[str, Json]) -> _ForkChange | 
 def _find_merged_update(event: str, payload: Mapping[str, Json]) -> _ForkChange | None:
     """Return Dependabot's merged pull request. Its runs are trusted, but its branch can still receive commits."""
     pull = _get_map(payload, "pull_request")
-    branch, head = get_string_at(pull, "head", "ref"), get_string_at(pull, "head", "sha")
+    branch, head = _get_branch(pull, "head", "ref"), get_string_at(pull, "head", "sha")
     is_update = is_dependabot_branch(branch) or get_string_at(pull, "user", "login") == DEPENDABOT_LOGIN
     if not (event.startswith("pull_request") and pull.get("merged") and is_update and branch and is_commit_id(head)):
         return None
@@ -121,14 +121,13 @@ def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> boo
     pull = _get_map(payload, "pull_request")
     is_accepted = pull.get("merged") and not is_dependabot_branch(get_string_at(pull, "base", "ref"))
     if event == "pull_request_target" and not is_accepted:
-        branch, author = get_string_at(pull, "head", "ref"), get_string_at(pull, "user", "login")
+        branch, author = _get_branch(pull, "head", "ref"), get_string_at(pull, "user", "login")
         commits = [get_string_at(pull, "head", "sha"), get_string_at(pull, "merge_commit_sha")]
     elif event == "workflow_run":
-        branch, author = get_string_at(payload, event, "head_branch"), _find_author(_get_map(payload, event))
+        branch, author = _get_branch(payload, event, "head_branch"), _find_author(_get_map(payload, event))
         commits = [get_string_at(payload, event, "head_sha"), get_string_at(payload, event, "head_commit", "id")]
     else:
         return False
-    branch = branch.strip()  # like the input, so that a fork cannot hide the name behind a Unicode space
     if not ref or not (is_dependabot_branch(branch) or author == DEPENDABOT_LOGIN):
         return False
     return _names_pull_request(ref, commits) or ref in (branch, f"refs/heads/{branch}")
@@ -143,7 +142,7 @@ def _list_pull_requests(event: str, payload: Mapping[str, Json]) -> list[Mapping
 
 def _selects_dependabot_base(pull: Mapping[str, Json], ref: str) -> bool:
     """The author of a pull request chooses its base, which workflows take for trusted code. The merge contains it."""
-    if not is_dependabot_branch(branch := get_string_at(pull, "base", "ref")):
+    if not is_dependabot_branch(branch := _get_branch(pull, "base", "ref")):
         return False
     if match := _PULL_REF.fullmatch(ref):
         return match["kind"].lower() == "merge"
@@ -162,6 +161,11 @@ def _find_author(run: Mapping[str, Json]) -> str:
 def _names_pull_request(ref: str, commits: Iterable[str]) -> bool:
     is_commit = len(ref) >= _COMMIT_CHARS_MIN and any(commit.lower().startswith(ref.lower()) for commit in commits)
     return is_commit or _PULL_REF.fullmatch(ref) is not None
+
+
+def _get_branch(value: Mapping[str, Json], *path: str) -> str:
+    """Return a branch's name as it arrives in an input, so that nobody can hide it behind a Unicode space."""
+    return get_string_at(value, *path).strip()
 
 
 def _get_map(value: Mapping[str, Json], key: str) -> Mapping[str, Json]:

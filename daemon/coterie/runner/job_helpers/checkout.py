@@ -400,8 +400,8 @@ def _resolve_remote_ref(git: Git, requested: str, pinned: str) -> tuple[str, str
     if pinned:
         return requested, pinned
     if not requested:
-        lines = git.run("ls-remote", "--symref", "origin", "HEAD").splitlines()
-        requested = next((line.split()[1] for line in lines if line.startswith("ref:")), "")
+        lines = git.run("ls-remote", "--symref", "origin", "HEAD").split("\n")
+        requested = next((line.split("\t")[0].removeprefix("ref: ") for line in lines if line.startswith("ref:")), "")
     names = [requested] if requested.startswith("refs/") else [f"refs/heads/{requested}", f"refs/tags/{requested}"]
     ref_lines = git.run("ls-remote", "origin", *names, *(f"{name}^{{}}" for name in names)).split("\n")
     commits = {name: id_ for id_, name in (line.split("\t", 1) for line in ref_lines if line)}

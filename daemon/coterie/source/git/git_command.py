@@ -121,7 +121,7 @@ def run_git(
 def query_git(directory: Path, *arguments: str, timeout_s: float = QUERY_S_MAX) -> str:
     """Run git and return its stripped output, or an empty string if it fails."""
     try:
-        return run_git(directory, *arguments, timeout_s=timeout_s).strip()
+        return run_git(directory, *arguments, timeout_s=timeout_s).strip(" \t\r\n")  # a ref can end with U+00A0
     except GitFailed:
         return ""
 
