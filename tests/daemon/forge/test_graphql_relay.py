@@ -80,6 +80,7 @@ async def test_graphql_cannot_leave_the_repository(tmp_path):
         '{ ... on Query { repository(owner: "acme", name: "other") { id } } }',
         '{ viewer { repository(name: "other") { description } } }',
         "{ viewer { email } }",
+        f"{{ {OWN} {{ coterieRepository: name }} }}",
         '{ organization(login: "acme") { id } }',
         '{ node(id: "otherI") { id } }',
         '{ nodes(ids: ["otherI"]) { id } }',
@@ -97,7 +98,7 @@ async def test_graphql_cannot_leave_the_repository(tmp_path):
         *(
             f"{{ search(type: ISSUE, query: {json.dumps(query)}) {{ issueCount }} }}"
             for query in (
-                *("bug", "repo:acme/app repo:acme/other", "repo:acme/app OR bug"),
+                *("bug", "repo:acme/app repo:acme/other", "repo:acme/app OR bug", "repo:acme/app @acme"),
                 *('" repo:acme/app "', "-( repo:acme/app )", "-repo:acme/app"),
             )
         ),

@@ -18,6 +18,7 @@ from graphql import (
     NamedTypeNode,
     NameNode,
     SelectionSetNode,
+    Visitor,
 )
 
 from coterie.forge.relay.grant import RelayError, build_permission_error
@@ -100,6 +101,14 @@ _OMITTED: Final = _split(
     "branchProtectionRule parent projectCards subIssues blockedBy blocking viewerPermission viewerCanAdminister"
 )
 """Fields that `gh` requests, and that show settings or the credential's role, or may belong to other repositories."""
+
+
+class AliasChecker(Visitor):
+    """Raises RelayError for an alias that `remove_marked` would take for a mark."""
+
+    def enter_field(self, node: FieldNode, *_: object) -> None:
+        if node.alias is not None and node.alias.value in _MARKS:
+            raise RelayError(f"the alias `{node.alias.value}` is reserved; choose another")
 
 
 @dataclass(slots=True)

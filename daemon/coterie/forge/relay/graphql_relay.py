@@ -16,7 +16,13 @@ from graphql.validation import ASTValidationRule
 
 from coterie.forge.relay.api_relay import ApiRelay
 from coterie.forge.relay.grant import MERGE_DENIED, RelayError
-from coterie.forge.relay.graphql_fields import SelectionChecker, build_unsupported_error, remove_marked, require_read
+from coterie.forge.relay.graphql_fields import (
+    AliasChecker,
+    SelectionChecker,
+    build_unsupported_error,
+    remove_marked,
+    require_read,
+)
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream, read_json
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
@@ -104,6 +110,7 @@ class GraphQLRelay:
         if request.method != "POST" or not isinstance(body.get("query"), str) or not isinstance(variables, dict):
             raise RelayError("a GraphQL request must be a POST with `query` and `variables`", 400)
         document, operation = _parse(body["query"])
+        graphql.visit(document, AliasChecker())
         fragments = {item.name.value: item for item in document.definitions if isinstance(item, FragmentDefinitionNode)}
         checker = SelectionChecker(grant.permissions, fragments, grant.unreadable_items)
         roots = _list_root_fields(operation)
@@ -177,6 +184,8 @@ class GraphQLRelay:
         own = f"repo:{self.rules.grant.repository.full_name}".lower()
         top_level = re.sub(r"\([^()]*\)", "_", re.sub(r'"[^"]*"', "_", query))
         is_confined = own in top_level.lower().split(" ") and len(_SEARCH_SCOPE.findall(query)) == 1
+        if re.search(r"(?:^|[\s(])@", re.sub(r'"[^"]*"', "_", query)):
+            raise RelayError("a search may read `@NAME` as `user:NAME`, which leaves the repository; put it in quotes")
         if not is_confined or re.search(r'["()]', top_level) or re.search(r"\\|\b(?:OR|NOT)\b", query):
             raise build_unsupported_error(f"a search that has OR or NOT, or is not limited to `{own}`,")
         if unreadable := self.rules.grant.unreadable_items:  # the number of matches would reveal their text
