@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import trio
 
 from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.cluster.workflow_modes import write_modes
@@ -94,6 +95,38 @@ async def test_a_job_gains_nothing_from_a_draft_or_a_scheduled_merge(tmp_path, m
             assert "cancel that first" in (await job.call_api("PATCH", f"{API}/pulls/{number}", {"base": "a"})).text
             gitea.request("DELETE", f"{API}/pulls/{number}/merge")
             assert (await job.call_api("POST", f"{API}/contents/b", file)).is_success
+
+
+async def test_a_release_creates_only_the_tag_that_the_relay_checked(tmp_path):
+    with serve_gitea() as gitea:
+        work = gitea.create_repository("app", tmp_path / "work")
+        commit = work.commit({"a": "0"})
+        work.git("push", "--quiet", "origin", "main")
+        for tag in ("a", "b"):  # Gitea remembers these names
+            draft = gitea.request("POST", f"{API}/releases", {"tag_name": tag, "draft": True})
+            gitea.request("DELETE", f"{API}/releases/{draft['id']}")
+        async with open_gitea_job(gitea, tmp_path, "acme/app", WRITE) as job:
+
+            async def create(tag, **fields):
+                fields |= {"tag_name": tag, "target_commitish": "main"}
+                return await job.call_api("POST", f"{API}/releases", fields)
+
+            assert (await job.run_in_checkout("git push origin HEAD:refs/tags/B")).returncode == 0
+            for response in (await create("A"), await create("A", tag_message="Note"), await create("B")):
+                assert not response.is_success
+            assert gitea.request("GET", f"{API}/releases") == []
+            response = await create("a", name="First", prerelease=True)
+            expected = {"name": "First", "prerelease": True, "draft": False, "target_commitish": commit}
+            assert response.status_code == 201
+            assert expected.items() <= response.json().items()
+            assert (await create("c", tag_message="Note")).status_code == 201
+            path = f"{API}/releases/{(await create('d', draft=True)).json()['id']}"
+            async with trio.open_nursery() as nursery:
+                for fields in ({"draft": False}, {"tag_name": "e"}):
+                    nursery.start_soon(job.call_api, "PATCH", path, fields)
+        tags = {tag["name"]: tag["message"] for tag in gitea.request("GET", f"{API}/tags")}
+        assert {f"refs/tags/{tag}" for tag in tags} <= {push.ref for push in job.pushes}
+        assert tags["c"] == "Note"
 
 
 async def test_a_job_cannot_hide_a_scheduled_merge(tmp_path, monkeypatch):

@@ -13,9 +13,10 @@ def matches_glob(name: str, pattern: str) -> bool:
 
 
 def matches_tag_pattern(tag: str, pattern: str) -> bool:
-    """Match a glob pattern or a /regular expression/."""
+    """Match a glob pattern or a /regular expression/, in any case, because all spellings share one release."""
     is_expression = len(pattern) >= 2 and pattern.startswith("/") and pattern.endswith("/")
-    return _may_match(tag, pattern[1:-1] if is_expression else _translate_glob(pattern))
+    expression = pattern[1:-1] if is_expression else _translate_glob(pattern)
+    return _may_match(tag, expression) or _may_match(tag, f"(?i){expression}")  # a negated class would match less
 
 
 def _translate_glob(pattern: str) -> str:

@@ -17,6 +17,7 @@ from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.imitation import reject_reserved_comment
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
+from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.monitoring.notifications.pull_request_comments import MARKER
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
@@ -465,3 +466,22 @@ async def test_no_spelling_or_field_of_a_request_crosses_between_permissions(tmp
     async with open_job(tmp_path / "other", {"pull-requests": "write"}) as (job, received):
         converted = await job.call_api("POST", "/repos/acme/app/pulls", {"head": "topic", "base": "main", "issue": 1})
     assert ("`issues: write`" in converted.text, received) == (True, [])
+
+
+async def test_a_tag_rule_of_gitea_covers_the_spellings_that_share_a_release():
+    api = Mock(host=replace(HOST, kind="gitea"), list_all=AsyncMock(return_value=["v*"]))
+    assert await is_tag_protected(api, "acme/app", RefUpdate("refs/tags/V1", "", "a" * 40))
+
+
+@pytest.mark.parametrize("ref", ["refs/heads/main\u00a0", "refs/tags/v\u30001", "refs/heads/a\x85"])
+async def test_gitea_gets_no_ref_that_its_hooks_could_split(tmp_path, ref):
+    rules = RefRules(Mock(host=replace(HOST, kind="gitea"), is_dependabot=False), Mock(), tmp_path)
+    with pytest.raises(RelayError, match="whitespace"):
+        await rules.require_unprotected(RefUpdate(ref, "a" * 40, ""))
+
+
+@pytest.mark.parametrize("path", ["reviews", "comments", "comments/2/replies"])
+async def test_a_review_is_recorded_because_it_changes_the_requested_reviewers(tmp_path, path):
+    async with open_job(tmp_path, WRITE_ALL, documents={"/pulls/1": {"number": 1, "state": "closed"}}) as (job, _):
+        assert (await job.call_api("POST", f"/repos/acme/app/pulls/1/{path}", {"body": "x"})).is_success
+    assert job.edits

@@ -36,7 +36,7 @@ MAIN = "refs/heads/main"
 COMMIT = "git commit -q --allow-empty -m $RANDOM"
 WRITE = {"contents": "write"}
 EMPTY_PACK = b"PACK\0\0\0\2\0\0\0\0" + bytes.fromhex("029d08823bd8a8eab510ad6ac75c823cfd3ed31e")
-TYPES = "{types: [opened, closed, edited]}"
+TYPES = "{types: [opened, closed, edited, review_requested]}"
 MERGED = {"state": "closed", "merged_at": "2026-01-01T00:00:00Z"}
 
 
@@ -233,6 +233,52 @@ async def test_what_a_forge_does_to_pull_requests_and_releases_after_a_jobs_push
     await record(harness, f"{OPENED_PULL}fix", "", tagged)
     await record(harness, "refs/heads/fix", tagged, opened["head"]["sha"])
     assert await poll(harness) == [(4, "closed")]
+
+
+@pytest.mark.parametrize("has_owners", [True, False])
+async def test_a_request_to_code_owners_after_a_jobs_push_starts_nothing(hosted, monkeypatch, has_owners):
+    harness, github = hosted
+    base = github.state.push("acme/app", {".github/CODEOWNERS" if has_owners else "a": "* @anna"}).commit
+    pull = open_pull_request(github, {"b": "1"})
+    await add(harness, github)
+    await record(harness, "refs/heads/fix", base, pull["head"]["sha"])
+    push(github, "refs/heads/other", {"c": "1"})
+    WorkTree(github.state.git_root / "acme/app.git").git("branch", "fix", pull["head"]["sha"])
+    pull["requested_reviewers"] = [github.description.fill_required("simple-user", {"login": "anna"})]
+    assert await poll(harness) == ([] if has_owners else [(1, "review_requested")])
+    monkeypatch.setattr(job_pushes, "OUTCOME_S_MAX", 0.0)
+    pull["requested_reviewers"] = [github.description.fill_required("simple-user", {"login": "bert"})]
+    assert await poll(harness) == [(1, "review_requested")]
+
+
+async def test_a_push_that_would_take_effect_only_after_another_is_refused(tmp_path, bare):
+    current, later = bare.git("rev-parse", "main", "refs/pull/1/head").split()
+    async with (
+        open_relayed_job(tmp_path, str(bare.directory), WRITE) as job,
+        httpx.AsyncClient(trust_env=False) as http,
+    ):
+        url = httpx.URL(job.env["GITHUB_API_URL"]).join(f"{REPOSITORY_PATH}/git-receive-pack")
+        content = encode_push_request(PushRequest((RefUpdate(MAIN, later, current),), ("report-status",))) + EMPTY_PACK
+        headers = {"Authorization": f"token {TOKEN}"}
+        assert "has changed" in (await http.post(url, content=content, headers=headers, timeout=REQUEST_S_MAX)).text
+
+
+async def test_releases_and_deletions_of_tags_take_turns(hosted, tmp_path, monkeypatch):
+    _, github = hosted
+    push(github, "refs/tags/v1", {"c": "1"})
+    host, forward, refusals = parse_host("", github.get_environment()), Upstream.forward, []
+    monkeypatch.setattr("coterie.forge.relay.grant.TAG_LOCK_S_MAX", 0.5)
+
+    async def forward_after_a_release(upstream, request, *arguments, **options):
+        if request.path.endswith("/git-receive-pack"):
+            refusals.append((await job.call_api("POST", "/repos/acme/app/releases", {"tag_name": "v1"})).status_code)
+        return await forward(upstream, request, *arguments, **options)
+
+    monkeypatch.setattr(Upstream, "forward", forward_after_a_release)
+    options = {"host": host, "credential": "token"}
+    async with open_relayed_job(tmp_path, f"{github.url}/acme/app.git", WRITE, **options) as job:
+        result = await job.run_in_checkout("git push origin :refs/tags/v1")
+    assert (result.returncode, refusals) == (0, [503]), result.stdout
 
 
 async def test_a_push_that_the_forge_rejects_leaves_no_record(hosted, tmp_path):

@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
@@ -21,6 +22,7 @@ from coterie.forge.relay.grant import MERGE_DENIED, RelayError, build_permission
 from coterie.forge.relay.issue_rules import authorize_issue_read, restrict_issue_list
 from coterie.forge.relay.ref_names import find_own_branch
 from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.release_creation import publish_with_new_tag
 from coterie.forge.relay.upstream import Upstream
 from coterie.forge.relay.visibility import AnswerFilter
 from coterie.forge.repositories.pull_request_events import parse_commit_id
@@ -125,8 +127,13 @@ class ApiRelay:
         checker = WriteChecker(replace(self.rules, grant=replace(grant, record_push=record_push)))
         route = self._require_route(method, path)
         grant.spend_write()  # before the check, which records a push as if it were about to happen
-        checked = await checker.check(route.kind, method, path, fields)
-        response = await EditRecorder(self.rules).forward(path, checked, partial(send, checked))
+        async with grant.lock_tags() if route.kind in ("release", "ref") else nullcontext():
+            checked = await checker.check(route.kind, method, path, fields)
+            creates_tag = (method, path) == ("POST", "/releases") and recorded and "tag_name" in checked
+            if creates_tag and grant.host is not None and grant.host.kind != "github":
+                response = await publish_with_new_tag(self.rules, checked)
+            else:
+                response = await EditRecorder(self.rules).forward(path, checked, partial(send, checked))
         if httpx.codes.is_client_error(response.status):
             await self.rules.withdraw(recorded)
         return response

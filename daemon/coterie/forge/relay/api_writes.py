@@ -146,6 +146,8 @@ class WriteChecker:
             if tag and await copy.read_ref(TAG + tag):
                 # The forge uses the stored target if the tag is deleted in the meantime.
                 is_safe = not given_target and await _is_safe_target(copy, target)
+                # Without a target, Gitea cannot create another spelling of the tag. See `release_creation.py`.
+                is_safe |= not stored and not is_draft and self.rules.create_api().host.kind != "github"
                 pinned = "" if is_safe else await _require_commit(copy, TAG + tag)
                 if is_draft and (tag != stored.get("tag_name") or not stored.get("draft")):
                     await wait_for_tag(self.rules, tag, await copy.find_commit(TAG + tag))

@@ -42,6 +42,8 @@ from coterie_protocols.errors import UserError
 
 RECORD_S_MAX: Final = 30.0
 _PULL_REQUEST: Final = re.compile(r"/(?:pulls|issues)/(\d{1,18})(?:/(?:labels|assignees|requested_reviewers).*)?")
+_REVIEW: Final = re.compile(r"/pulls/(\d{1,18})/(?:reviews|comments).*")
+"""GitHub removes a review's author from the requested reviewers, and Gitea adds them."""
 _LABEL_OR_MILESTONE: Final = re.compile(r"/(labels|milestones)/([^/]+)")
 _RELEASE: Final = re.compile(r"/releases(?:/(\d{1,18}))?")
 
@@ -62,7 +64,7 @@ class EditRecorder:
         if match := _RELEASE.fullmatch(path):
             return await self._edit_release(int(match[1] or 0), fields.get("tag_name"), forward)
         affected: list[Document | None] = []
-        if match := _PULL_REQUEST.fullmatch(path):
+        if match := _PULL_REQUEST.fullmatch(path) or _REVIEW.fullmatch(path):
             affected.append(await fetch_pull_request(api, name, int(match[1])))  # None if the number is an issue's
         elif match := _LABEL_OR_MILESTONE.fullmatch(path):
             pulls = await list_pull_requests(api, name) or ()

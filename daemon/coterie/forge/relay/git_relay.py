@@ -32,9 +32,10 @@ from coterie.forge.relay.git_protocol import (
 )
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
+from coterie.forge.relay.ref_names import TAG
 from coterie.forge.relay.ref_rules import RefRules, require_writable_ref
 from coterie.forge.relay.side_effects import announce_tags, reject_emptying_push, reject_release_changes
-from coterie.forge.relay.upstream import Upstream
+from coterie.forge.relay.upstream import Upstream, read_body
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
 from coterie.source.git.git_command import GitFailed
 from coterie.source.git.git_view import git_view
@@ -117,13 +118,21 @@ class GitRelay:
         return (await resources.enter_async_context(self.rules.open_copy())).git_dir
 
     async def _push(self, request: HttpRequest) -> Response:
-        body, grant = await self._spool(request), self.rules.grant
+        body = await self._spool(request)
         try:
-            push, pack_start = read_push_request(body), body.tell()
+            push = read_push_request(body)
         except BadMessage as error:  # git would show only the status of an HTTP error
             return _build_result(PUSH, encode_error(str(error)))
         if not push.updates:  # git probes the server before it sends a large push
             return _build_result(PUSH, b"")
+        if self.rules.grant.host is None or all(item.new or not item.ref.startswith(TAG) for item in push.updates):
+            return await self._check_and_push(request, push, body)
+        async with self.rules.grant.lock_tags():  # the tag is gone only once the answer has ended
+            response = await self._check_and_push(request, push, body)
+            return replace(response, body=await read_body(response))
+
+    async def _check_and_push(self, request: HttpRequest, push: PushRequest, body: IO[bytes]) -> Response:
+        grant, pack_start = self.rules.grant, body.tell()
         try:
             if len(push.updates) > UPDATES_MAX:
                 raise RelayError(TOO_MANY_UPDATES)

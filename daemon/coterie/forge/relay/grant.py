@@ -4,10 +4,13 @@ import base64
 import binascii
 import hmac
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
+
+import trio
 
 from coterie.forge.hosts import Host
 from coterie.forge.relay.git_protocol import RefUpdate
@@ -17,6 +20,7 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
 CREATED_COMMITS_MAX: Final = 100
+TAG_LOCK_S_MAX: Final = 300.0
 OWN_TOKEN_HINT: Final = (
     "give this step a token of your own, stored with `coterie secret set NAME` or, for Dependabot's runs, with "
     "`coterie secret set NAME --dependabot`"
@@ -83,6 +87,24 @@ class Grant:
     """Whether the job's JavaScript actions send REDIRECT_HEADER, which those of earlier releases do not."""
     created_commits: CreatedCommits = field(default_factory=CreatedCommits)
     connections: JobConnections = field(default_factory=JobConnections)
+    tag_lock: trio.Lock = field(default_factory=trio.Lock)
+    """Shared by all jobs of the repository."""
+
+    @asynccontextmanager
+    async def lock_tags(self) -> AsyncGenerator[None]:
+        """Keep other requests from writing releases and deleting tags. Raise RelayError if one takes too long.
+
+        Whether the forge creates a release's tag depends on both, so they must not change after the check.
+        """
+        try:
+            with trio.fail_after(TAG_LOCK_S_MAX):
+                await self.tag_lock.acquire()
+        except trio.TooSlowError:
+            raise RelayError("another request is still changing a release or a tag; try again", 503) from None
+        try:
+            yield
+        finally:
+            self.tag_lock.release()
 
     def is_presented(self, request: HttpRequest) -> bool:
         """Return whether a request carries the job's token, as a bearer token, user name or password."""

@@ -76,8 +76,13 @@ class RefRules:
 
         Raise GitFailed on failure.
         """
-        # The record of an update that changes nothing would replace that of the push which moved the ref there.
-        changes = [update for update in await self.check(updates, copy) if update.old != update.new]
+        changes = list[RefUpdate]()
+        for claimed, update in zip(updates, await self.check(updates, copy), strict=True):
+            # The record of an update that changes nothing would replace that of the push which moved the ref there.
+            if update.old != update.new:
+                changes.append(update)
+            elif claimed.old != await copy.read_ref(update.ref):  # it would take effect, unrecorded, if the ref moved
+                raise RelayError(f"{update.ref} has changed in the meantime; fetch it and try again")
         if any(update.new for update in changes):
             await self.grant.require_no_loop()
         for update in changes:
@@ -132,6 +137,11 @@ class RefRules:
         authorize_dependabot_ref(self.grant, update.ref)
         if self.grant.host is None:
             return
+        if self.grant.host.kind != "github" and any(map(str.isspace, update.ref)):
+            raise RelayError(
+                f"the job's token cannot change {update.ref!r}, because some versions of Gitea and Forgejo read a name "
+                "with whitespace as another one, or skip its protection rules; choose another name"
+            )
         api, repository, name = self.create_api(), self.grant.repository.full_name, update.ref.split("/", 2)[2]
         if update.ref.startswith(BRANCH) and await is_branch_protected(api, repository, name, kinds):
             raise RelayError(f"the job's token cannot change the protected branch {name}")

@@ -74,6 +74,7 @@ class RelayServer:
     app: AppKey | None = None
     budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _quota: JobQuota = field(default_factory=JobQuota)
+    _tag_locks: dict[str, trio.Lock] = field(default_factory=dict[str, trio.Lock])
     _jobs: BoundedCache[str, tuple[CreatedCommits, JobConnections]] = field(
         default_factory=lambda: BoundedCache(JOBS_MAX)
     )
@@ -165,6 +166,7 @@ class RelayServer:
             reports_redirects=request.reports_redirects,
             created_commits=created,
             connections=connections,
+            tag_lock=self._tag_locks.setdefault(repository.id, trio.Lock()),
         )
         return grant, pushes
 

@@ -122,7 +122,7 @@ async def read_body(response: Response) -> bytes:
     """Return the body of a response. Raise RelayError if it is too large."""
     if isinstance(response.body, bytes):
         return response.body
-    assert isinstance(response.body, _RawBody)
+    assert isinstance(response.body, AsyncIterator)
     data = bytearray()
     async for chunk in response.body:
         data += chunk

@@ -1,10 +1,13 @@
 """Recognizes what a forge did to a pull request in reaction to a job's pushes. Like those, it starts no workflows.
 
-The rules compare commits, never times. `forge/relay/side_effects.py` denies the writes for which that is not enough.
+The rules compare commits. Only changes of reviewers, which name no commit, also depend on the time.
+`forge/relay/side_effects.py` denies the writes for which that is not enough.
 """
 
 from collections.abc import Sequence
+from typing import Final
 
+from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.repositories.activities import Activity, State
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
@@ -13,6 +16,25 @@ from coterie.forge.repositories.merges import has_ancestor
 from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork, is_merged
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.source.git.changes import NULL_SHA
+
+_CODE_OWNERS: Final = tuple(f"{prefix}CODEOWNERS" for prefix in ("", "docs/", ".github/", ".gitea/", ".forgejo/"))
+
+
+async def is_reviewer_changed_by_job(
+    git: GitRepository, job_pushes: JobPushes, pull_request: Document, activity: Activity, bases: Sequence[str]
+) -> bool:
+    """Return whether a job's push or pull request can have caused an activity. May raise GitReadError.
+
+    A forge then asks the code owners, which it reads from one of the commits `bases`, and dismisses stale reviews.
+    """
+    if activity.action not in ("review_requested", "review_request_removed") or is_from_fork(pull_request):
+        return False
+    branch, head = get_head_branch(pull_request), str(pull_request["head"]["sha"])
+    if not any(job_pushes.has_just_pushed(prefix + branch, head) for prefix in (BRANCH, OPENED_PULL)):
+        return False
+    if activity.action == "review_request_removed":
+        return True
+    return any([await git.run_git("ls-tree", base, "--", *_CODE_OWNERS) for base in bases])
 
 
 def is_retargeted_by_job(job_pushes: JobPushes, old: State, activity: Activity) -> bool:

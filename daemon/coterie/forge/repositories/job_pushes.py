@@ -138,6 +138,13 @@ class JobPushes:
             commits.append(sources.pop(commits[-1]))
         return commits
 
+    def has_just_pushed(self, ref: str, commit: str) -> bool:
+        """Return whether a job has moved `ref` to `commit`, and the forge may still be reacting to that."""
+        note = self.peer.replica.coterie.get_notes(self._topic).get(build_job_push_key(ref, commit))
+        return note is not None and (
+            not note.text.startswith(_HANDLED) or self.peer.now().wall_ms - note.time_ms < 1000 * OUTCOME_S_MAX
+        )
+
     def has_deleted(self, ref: str) -> bool:
         """Return whether a job has deleted `ref`, even if it exists again."""
         return len(self.trace(ref, NULL_SHA)) > 1

@@ -24,7 +24,7 @@ from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
 from coterie.forge.repositories.fork_approvals import find_request, request_approval
-from coterie.forge.repositories.job_effects import is_closed_by_job, is_retargeted_by_job
+from coterie.forge.repositories.job_effects import is_closed_by_job, is_retargeted_by_job, is_reviewer_changed_by_job
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.merges import has_ancestor
 from coterie.forge.repositories.progress import Progress
@@ -116,6 +116,13 @@ class PullRequestSync:
             if self.job_pushes.has_unrecorded_edit(number):  # it may have caused any activity except these
                 activities = [item for item in activities if item.action in ("opened", "synchronize")]
         base_ref = BRANCH + str(pull_request["base"]["ref"])
+        if activities and activities[0].action not in ("opened", "synchronize"):  # those are a person's by now
+            bases = [self.refs[ref] for ref in {base_ref, self.workflows.subscription.default_ref} if ref in self.refs]
+            activities = [
+                item
+                for item in activities
+                if not await is_reviewer_changed_by_job(self.workflows.git, self.job_pushes, pull_request, item, bases)
+            ]
         if not activities or not self.workflows.subscription.allows(base_ref):
             return []
         if base_ref not in self.refs:  # it may be newer than the fetch
