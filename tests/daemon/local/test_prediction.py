@@ -201,7 +201,7 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker run --link=db app"), "--link is not"),
         (run("docker build uv; docker run -u 65534 app"), ""),
         (run("cd uv; docker compose build"), "Compose builds a Dockerfile with a relative mount target"),
-        (run("docker build -f uv/inherited uv"), "has a relative mount target"),
+        (run("docker build -f uv/inherited uv"), ""),
         (run("docker build -f uv/secret uv"), "secret mount with `env`"),
         (run("docker run --user 100000:0 app"), "user ID 100000"),
         (run("docker build --check ."), "cannot check"),

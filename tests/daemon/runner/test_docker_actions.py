@@ -10,7 +10,6 @@ import pytest
 from coterie.runner.built_in import load_built_in
 from coterie.runner.built_in.docker_lists import parse_items, parse_lines
 from coterie.runner.containers.platforms import NATIVE_PLATFORM, list_platforms
-from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
 from coterie.runner.job_helpers.buildx.options import Export, parse_options
 from coterie_protocols.errors import UserError
 from support.image_registry import PASSWORD, USER, serve_registry
@@ -29,6 +28,9 @@ RUN --mount=type=cache,target=cache,sharing=private --mount=source=file,target=f
     # a comment
     --mount=type=secret,id=key,target=key,required --mount=type=tmpfs,target=/t,size=1m \\
     test -d cache -a -f file -a -s key
+ARG KEPT=/app
+RUN --mount=type=cache,target="$KEPT" --mount=target=. --mount=src=file,dst=../greeting test -f file -a ! -e /app/file
+RUN test -z "$(ls -A)" -a ! -e /t && ! ls -A / | grep mount
 HEALTHCHECK CMD true
 FROM app
 RUN false
@@ -134,21 +136,6 @@ async def test_a_job_with_a_remote_builder_needs_the_real_actions(tmp_path: Path
     harness = make_harness(tmp_path / "runner")  # has no source of actions
     assert (await run(harness, steps)).status == "failure"
     assert "Unable to resolve action `docker/setup-buildx-action@v3`" in harness.log.text
-
-
-@pytest.mark.parametrize(
-    ("start", "target"),
-    [
-        ("FROM a AS Base\nWORKDIR /a\nFROM b\nWORKDIR /b\nFROM --platform=c base\nworkdir d", "/a/d/x"),
-        ("FROM a AS base\nENV A=/a\nWORKDIR ${A}\nFROM base", "${A}/x"),
-        ("FROM a AS base\nARG A=/a\nWORKDIR $A\nFROM base", "x"),
-        ("FROM a\nWORKDIR $A\nENV B=1 A=/b", "x"),
-        ("FROM a\nWORKDIR /a\nFROM a\nWORKDIR b", "x"),
-    ],
-)
-def test_a_mount_target_becomes_absolute_only_if_the_directory_is_known(start: str, target: str) -> None:
-    template = start.encode() + b"\nRUN --mount=type=bind,target=%b tool --mount=target=x\n"
-    assert adapt_dockerfile(template % b"x", "", has_labels=False, has_platform=False)[0] == template % target.encode()
 
 
 def test_lists_are_parsed_as_by_the_real_actions() -> None:

@@ -11,7 +11,7 @@ from coterie.local.prediction.compose_builds import list_compose_builds
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
-from coterie.runner.job_helpers.buildx.dockerfile import RELATIVE_TARGET, adapt_dockerfile, list_flags
+from coterie.runner.job_helpers.buildx.dockerfile import MOUNT_TARGET, adapt_dockerfile, list_flags
 from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
 from coterie_protocols.errors import UserError
@@ -25,7 +25,7 @@ _HEREDOC: Final = re.compile(r"^[ \t]*(?:RUN|COPY|ADD)[ \t]+(?:--\S+[ \t]+)*<<-?
 _RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
 _HEREDOC_PODMAN: Final = (4, 8)
 _NEWER_FLAGS: Final = (
-    ("a relative mount target", rb"RUN --mount.*" + RELATIVE_TARGET.pattern, (4, 4)),
+    ("a relative mount target", rb"""RUN %b["']?[^/$"']""" % MOUNT_TARGET, (4, 4)),
     ("RUN --network", rb"RUN --network=", (4, 5)),
     ("--checksum", rb"ADD --checksum=", (4, 8)),
     ("--start-interval", rb"HEALTHCHECK --start-interval=", (5, 2)),
@@ -79,7 +79,7 @@ def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> I
             "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
         )
     content = dockerfile.encode(errors="replace")
-    adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, has_platform=False)[0])
+    adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, has_platform=False, marks_targets=True)[0])
     original = list_flags(content) if is_compose else []
     for name, pattern, version in _NEWER_FLAGS:
         if not (

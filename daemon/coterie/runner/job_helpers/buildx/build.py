@@ -17,6 +17,7 @@ from uuid import uuid4
 from coterie.runner.containers.platforms import NATIVE_PLATFORM
 from coterie.runner.job_helpers import log_line
 from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
+from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
 from coterie.runner.job_helpers.buildx.options import BuildOptions, Export, parse_options
 from coterie.runner.job_helpers.engine.entry import enter_engine
 from coterie_protocols.errors import UserError
@@ -57,6 +58,9 @@ class _Podman:
             raise UserError(f"podman {arguments[0]}: {process.stderr.strip()}")
         return process.stdout.strip()
 
+    def query_version(self) -> tuple[int, ...]:
+        return tuple(map(int, re.findall(r"\d+", self.query("--version"))))
+
 
 def run(arguments: list[str], git_dir: str) -> dict[str, str]:
     """Build and return the metadata. This is the helper task of the action, which removes its `git_dir` afterwards."""
@@ -79,7 +83,7 @@ def build(arguments: Sequence[str], warn: Callable[[str], None]) -> dict[str, st
         directory = Path(name)
         (directory / "auth.json").write_text(json.dumps({"auths": logins}), encoding="utf-8")
         podman = _Podman(program, {**env, **variables, "REGISTRY_AUTH_FILE": f"{name}/auth.json"}, options.is_quiet)
-        source = _prepare_source(options, directory)
+        source = _prepare_source(podman, options, directory)
         # The last build leaves its tags and its base images in the engine, where steps expect ones that they can run.
         platforms = sorted(options.platforms or ("",), key=lambda platform: platform == NATIVE_PLATFORM)
         ids = [_build_platform(podman, options, source, platform, directory) for platform in platforms]
@@ -118,7 +122,7 @@ def _find_logins() -> dict[str, object]:
     return logins
 
 
-def _prepare_source(options: BuildOptions, directory: Path) -> list[str]:
+def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> list[str]:
     """Return the arguments that name the Dockerfile, its stage and the context."""
     context, file = options.context, options.file
     if _URL.match(context) or _URL.match(file):
@@ -131,12 +135,18 @@ def _prepare_source(options: BuildOptions, directory: Path) -> list[str]:
     file = file or next(filter(os.path.exists, defaults), os.path.join(context, "Dockerfile"))
     content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     has_labels = any(option.startswith("--label=") for option in options.podman_options)
+    marks_targets = b"--mount=" in content and podman.query_version() < FIXED_PODMAN
     content, target = adapt_dockerfile(
-        content, options.target, has_labels=has_labels, has_platform=bool(options.platforms)
+        content,
+        options.target,
+        has_labels=has_labels,
+        has_platform=bool(options.platforms),
+        marks_targets=marks_targets,
     )
     (copy := directory / "Dockerfile").write_bytes(content)
     ignore_files = filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore")))
     return [
+        *([f"--runtime={install_runtime(directory)}"] if marks_targets else []),
         f"--file={copy}",
         f"--target={target}",
         *[f"--ignorefile={path}" for path in ignore_files][:1],
