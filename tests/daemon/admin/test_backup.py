@@ -241,3 +241,10 @@ def test_user_without_a_daemon_is_pointed_to_the_system_daemon(tmp_path: Path) -
     assert "sudo" in caught.value.hint
     require_user_daemon(system_dir, system_dir)
     require_user_daemon(make_data_dir(user_dir), system_dir)
+
+
+def test_backup_of_a_relative_data_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    make_data_dir(tmp_path / "here")
+    monkeypatch.chdir(tmp_path)
+    archive = back_up(Path("here"), Path("a.tar.gz"))
+    assert restore_backup(archive, Path("there"), replace=False).manifest.coterie_name == "office"

@@ -80,7 +80,7 @@ def _snapshot(database: Path, temp_dir: Path) -> Path:
     copy.touch(0o600)
     with (
         translate_store_errors(database),
-        closing(sqlite3.connect(f"{database.as_uri()}?mode=rw", uri=True)) as source,
+        closing(sqlite3.connect(f"{database.absolute().as_uri()}?mode=rw", uri=True)) as source,
         closing(sqlite3.connect(copy)) as target,
     ):
         source.backup(target)
