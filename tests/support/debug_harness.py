@@ -15,7 +15,8 @@ from coterie.formats.debug_protocol import Data, DebugChannel, Request, touches_
 from coterie.local.local_artifact_store import LocalArtifactStore
 from coterie.ports.debugger import PausedJob, PauseRules
 from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, filter_environment
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun

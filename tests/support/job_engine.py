@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.run_metadata import RunMetadata

@@ -23,7 +23,8 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import MemberStreams
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.runner.plans import RunPlanCache
 from coterie.system.disk import write_file_durably
 from coterie_protocols.clock.ops import Note, Submit

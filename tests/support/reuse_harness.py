@@ -12,8 +12,8 @@ import pytest
 from coterie.cluster.runs.reuse import TaskLookup
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie.ports.relay import TOKEN_PREFIX, JobToken
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.job_outcome import JobOutcome
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.runner import LocalRunner
 from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie.sandbox.isolation.isolation import IsolationSettings

@@ -10,7 +10,8 @@ import psutil
 import trio
 
 from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, filter_environment
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.runner import LocalRunner, TaskServices
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.source.tree import pack_source

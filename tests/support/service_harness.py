@@ -14,7 +14,8 @@ from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import RunView
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, filter_environment
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.output.logs import FileLogs
 from coterie.runner.runner import LocalRunner
 from coterie.sandbox.isolation.isolation import IsolationSettings

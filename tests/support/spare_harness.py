@@ -4,7 +4,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.spare_preparer import SparePreparer
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie.sandbox.isolation.strict import StrictSettings

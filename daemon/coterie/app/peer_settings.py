@@ -17,7 +17,7 @@ from coterie.network.http_proxy import HttpProxy, read_proxy
 from coterie.network.settings import NetworkSettings
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import Isolation
 from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.sandbox.processes.client import STEP_NICENESS

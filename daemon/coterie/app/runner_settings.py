@@ -12,8 +12,8 @@ from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.job_helpers.runner_program import detect_forge_kinds
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.jobs.tool_cache import list_tool_caches
 from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.sandbox.isolation.job_processes import Grace

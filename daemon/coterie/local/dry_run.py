@@ -15,8 +15,9 @@ from coterie.local.resume import ReusableOutcomes
 from coterie.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.local.store.run_file import SavedRun
 from coterie.ports.tasks import LogWriter
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.jobs.job_outcome import JobOutcome
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.runner.runs.workflow_run import WorkflowRun

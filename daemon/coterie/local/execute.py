@@ -21,10 +21,10 @@ from coterie.local.recorder import LocalRunRecorder, RunReporter
 from coterie.local.resume import ReusableOutcomes
 from coterie.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.local.store.run_file import SavedRun
-from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.jobs.job_outcome import JobOutcome
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.runner.runs.run_machine import RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
@@ -87,6 +87,8 @@ def execute_local_run(
     run.record_status(status)
     if not machine.is_finished:
         raise KeyboardInterrupt
+    from coterie.runner.containers.image_space import ImageSpace  # lazy: it would delay the first step
+
     trio.run(ImageSpace(jobs.image_dir, on_warning).trim_standalone)
     return RunExit(status, machine.top.cancelled is not None)
 

@@ -1,7 +1,7 @@
 """Decides which job results a resumed run reuses, and which jobs run again."""
 
 from coterie.local.store.run_file import SavedJob, SavedRun
-from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie_protocols.results import expand_with_dependents
 

@@ -20,7 +20,8 @@ from coterie.local.execute import GRACE, lock_work_dir
 from coterie.local.local_runner_pool import open_runner_pool
 from coterie.local.standalone_settings import load_standalone_settings
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.system.exception_groups import find_user_error
 from coterie.system.locations import get_home_dir, get_user_data_dir
 from coterie_protocols.errors import UserError

@@ -10,9 +10,9 @@ from typing import Final
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import EngineChoice, NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.jobs.tool_cache import list_tool_caches
 from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from coterie.settings.job_defaults import (

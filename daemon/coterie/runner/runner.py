@@ -13,7 +13,7 @@ from coterie.ports.relay import TokenIssuer
 from coterie.ports.reuse import EarlierResults
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult

@@ -12,7 +12,8 @@ from coterie.ports.blobs import Blobs
 from coterie.runner.built_in.action import ActionFailed
 from coterie.runner.built_in.helper_process import call_helper, get_response_int
 from coterie.runner.files.exchange import ExchangeDirectory
-from coterie.runner.jobs.job_runner import SEARCH_PATH, JobRunner
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.runner.spares import Spare, SpareKey
 from coterie.sandbox.isolation.job_processes import Grace, LimitExceeded, job_processes
 from coterie.sandbox.output_reader import OutputListener

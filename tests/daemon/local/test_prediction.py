@@ -11,7 +11,7 @@ from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.shell_commands import parse_script
 from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles
 from coterie.runner.containers.engine import Engine
-from coterie.runner.jobs.job_runner import RunnerSettings
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.sandbox.isolation.isolation import Confinement, Isolation
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.source.extraction import read_source_file
 from coterie.source.tree import pack_for_run
 from coterie_protocols.errors import UserError

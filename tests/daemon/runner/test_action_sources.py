@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from coterie.runner.actions.action_sources import FETCH_S_MAX, ActionNotFound, ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission

@@ -7,7 +7,7 @@ import pytest
 import trustme
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from daemon.runner.test_action_sources import hub as hub
 from daemon.runner.test_action_sources import serve_hub
 from support.runner_harness import SHORT_GRACE, RunnerHarness

@@ -14,7 +14,7 @@ from coterie.runner.job_helpers.as_root import (
     parse_sudo_arguments,
     strip_apt_options,
 )
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 

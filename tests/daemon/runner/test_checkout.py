@@ -7,7 +7,7 @@ from typing import Literal
 
 import pytest
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.source.history import append_history
 from coterie.source.tree import pack_source

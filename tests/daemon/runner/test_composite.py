@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.built_in.action import translate_lines
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level
 from support.checkout_harness import CheckoutHarness
 from support.container_engine import IMAGE, require_container_engine

@@ -12,8 +12,8 @@ import trio
 
 from coterie.runner.containers.engine import Engine
 from coterie.runner.containers.factory import build_env_options
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie.system.machine import get_architecture

@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.job import JobLimits
-from coterie.runner.jobs.job_runner import RunnerSettings
+from coterie.runner.jobs.runner_settings import JobLimits, RunnerSettings
 from coterie.runner.steps import script_step
 from coterie.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.sandbox.isolation.isolation import Confinement

@@ -16,7 +16,7 @@ from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
 from coterie.runner.containers.images import TAG_AGE_MS_MAX, list_base_images
 from coterie.runner.containers.job_engine import find_job_engine
-from coterie.runner.jobs.job_runner import filter_environment
+from coterie.runner.jobs.runner_settings import filter_environment
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.system.wall_clock import unix_ms
 from support.container_engine import IMAGE, build_image_archive, require_container_engine

@@ -10,8 +10,9 @@ import pytest
 import trio
 
 from coterie.runner.jobs.hosted_tools import explain_missing_programs
-from coterie.runner.jobs.job_runner import JobRequest, RunnerSettings, filter_environment
+from coterie.runner.jobs.job_request import JobRequest
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation import rootless_overlay
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie_protocols.results import format_timeout

@@ -12,7 +12,7 @@ from coterie.runner.job_helpers.services import installed
 from coterie.runner.job_helpers.services.__main__ import Request, parse_request
 from coterie.runner.job_helpers.services.installed import find_missing_package
 from coterie.runner.job_helpers.services.units import expand_command, parse_unit
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation import isolation
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.sandbox.processes.masking import set_account

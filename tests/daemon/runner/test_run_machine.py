@@ -6,7 +6,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.run_machine import RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance

@@ -9,7 +9,7 @@ import psutil
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.runner.output.logs import FileLogs
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.source.tree import pack_source

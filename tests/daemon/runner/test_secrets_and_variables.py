@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.job_runner import SEARCH_PATH, filter_environment
+from coterie.runner.jobs.runner_settings import SEARCH_PATH, filter_environment
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.workflow.document import encode_submission

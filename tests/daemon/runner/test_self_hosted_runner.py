@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set import FakeScaleSet

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from coterie.runner import spare_preparer
-from coterie.runner.jobs.job_runner import filter_environment
 from coterie.runner.jobs.job_trace import JobTrace
+from coterie.runner.jobs.runner_settings import filter_environment
 from coterie.runner.spares import SpareKey, Spares
 from coterie.sandbox import workspace
 from coterie.sandbox.isolation.isolation import Level

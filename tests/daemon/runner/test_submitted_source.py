@@ -9,7 +9,7 @@ from subprocess import CalledProcessError
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.source.extraction import read_history, unpack_pack, unpack_source
 from coterie.source.history import COTERIE_REFS, FACTS_ENTRY

@@ -8,7 +8,7 @@ import psutil
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import CONTROLLERS, ControlGroups, find_control_groups
 from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.sandbox.isolation.job_processes import JobCommand, job_processes

@@ -16,7 +16,7 @@ import pytest
 
 from coterie.client.calls.client import Client
 from coterie.dashboard.dashboard import Dashboard
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement
 from coterie.sandbox.isolation.strict import build_strict_confinement

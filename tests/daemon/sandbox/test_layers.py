@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 

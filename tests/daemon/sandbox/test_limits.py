@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from coterie.sandbox.processes import limits as enforcement

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import (
     Isolation,
     IsolationFailed,

@@ -12,8 +12,8 @@ import pytest
 import trio
 
 from coterie.app.runner_settings import build_strict_settings
-from coterie.runner.jobs.job_runner import SEARCH_PATH, RunnerSettings
 from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.runner.jobs.runner_settings import SEARCH_PATH, RunnerSettings
 from coterie.sandbox.isolation import token_files, toolchains
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
 from coterie.sandbox.isolation.strict import StrictSettings

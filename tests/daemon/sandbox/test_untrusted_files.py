@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.sandbox.untrusted_files import SMALL_TREE_BYTES, SMALL_TREE_ENTRIES, is_small_tree, remove_tree
 from coterie.system.wall_clock import unix_ms

@@ -16,7 +16,9 @@ import trio
 from coterie.local.local_artifact_store import LocalArtifactStore
 from coterie.runner.containers.engine import EngineFailed, NoEngine
 from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job_runner import JobRequest, JobRunner, RunnerSettings
+from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid, RunId

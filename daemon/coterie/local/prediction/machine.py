@@ -20,7 +20,8 @@ from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.job_helpers.as_root import list_installed_packages
 from coterie.runner.job_helpers.services.installed import find_missing_package
 from coterie.runner.jobs.environment import build_base_environment
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay

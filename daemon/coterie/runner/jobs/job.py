@@ -4,7 +4,6 @@ Source: actions/runner, src/Runner.Worker/{StepsRunner,JobRunner,JobExtension}.c
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -12,42 +11,22 @@ import trio
 
 from coterie.runner.containers.spec import evaluate_container, evaluate_services
 from coterie.runner.jobs.contexts import JobConfig, build_github_context
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.job_state import JobResources, JobRuntimeState
+from coterie.runner.jobs.runner_settings import JobLimits
 from coterie.runner.output.step_records import StepOutput, StepResult
 from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.step_context import StepContext, StepDebugger, format_raw_title
 from coterie.runner.steps.step_run import evaluate_boolean, evaluate_timeout_minutes, run_step
 from coterie.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import Status
 from coterie_protocols.results import format_timeout
-from coterie_protocols.scheduling.step_records import JobTests, is_web_url
+from coterie_protocols.scheduling.step_records import is_web_url
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Defaults, PlannedJob, Step
 
-JOB_MINUTES: Final = 360.0
 OUTPUTS_CHARS_MAX: Final = 1024 * 1024
 """The maximum total length of a job's outputs: 1 MB, as on GitHub."""
-
-
-@dataclass(frozen=True, slots=True)
-class JobLimits:
-    """Time limits. After cancellation, all `always()` and `cancelled()` steps share a grace period of `cancelled_s`."""
-
-    job_minutes: float = JOB_MINUTES
-    cancelled_s: float = 300.0
-
-
-@dataclass(slots=True)
-class JobOutcome:
-    """The outcome of a job. A failure is `tolerated` if the job's `continue-on-error` is true."""
-
-    status: Status
-    reason: str = ""
-    outputs: dict[str, str] = field(default_factory=dict[str, str])
-    tolerated: bool = False
-    tests: JobTests | None = None
-    environment_url: str = ""
 
 
 class JobRun:

@@ -14,7 +14,8 @@ from typing import Final
 
 from coterie.runner.caches import get_cache_scopes
 from coterie.runner.jobs.contexts import JobConfig, build_base_contexts, build_job_context, build_needs_context
-from coterie.runner.jobs.job_runner import JobRequest, RunnerSettings, select_added_variables
+from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.runner_settings import RunnerSettings, select_added_variables
 from coterie.runner.runs.workflow_instance import WorkflowInstance
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.clock.job_files import Cache

@@ -7,8 +7,9 @@ from typing import Final
 from coterie.ports.reuse import EarlierResults
 from coterie.runner.caches import get_cache_scopes
 from coterie.runner.jobs.contexts import build_runner_context
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRequest, JobRunner
+from coterie.runner.jobs.job_outcome import JobOutcome
+from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.jobs.job_trace import JobTrace
 from coterie.runner.reuse.job_inputs import (
     build_demand,

@@ -20,7 +20,8 @@ from coterie.runner.caches import find_matching_caches, get_cache_scopes
 from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.images import predict_image_id
 from coterie.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
-from coterie.runner.jobs.job_runner import JobRequest, JobRunner
+from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.jobs.job_trace import ARTIFACTS, HEAD_TREE, describe_artifacts, has_equivalent_head
 from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.reuse.job_inputs import describe_match

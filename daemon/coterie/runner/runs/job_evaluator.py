@@ -6,7 +6,7 @@ from functools import partial
 from typing import cast
 
 from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_contexts, build_needs_context
-from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.runs.run_machine import NOT_SELECTED
 from coterie.runner.runs.workflow_instance import WorkflowInstance

@@ -7,7 +7,7 @@ dependencies. Inputs and secrets therefore never enter the clock.
 from collections.abc import Sequence
 from dataclasses import replace
 
-from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.output.masks import Masker
 from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.run_machine import close_call

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Literal
 
 from coterie.runner.jobs.contexts import JobConfig
-from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.output.masks import Masker
 from coterie_protocols.names import CALL_SEPARATOR, Status
 from coterie_protocols.results import NO_MACHINE, WITHHELD, NeedResult, merge_matrix_results

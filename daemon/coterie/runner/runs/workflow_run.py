@@ -11,8 +11,9 @@ import trio
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.jobs.cancellation import Cancellation
 from coterie.runner.jobs.contexts import JobAttempt, JobConfig
-from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRequest, JobRunner
+from coterie.runner.jobs.job_outcome import JobOutcome
+from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.reservation import Reservation

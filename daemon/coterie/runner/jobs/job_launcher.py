@@ -1,0 +1,296 @@
+"""Sets up the sandbox, the token and the services of one job, and runs its steps with them."""
+
+import platform
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
+from coterie.runner.built_in import has_remote_builder
+from coterie.runner.containers.engines import EngineProvider
+from coterie.runner.containers.job_containers import ContainerJobConfig, job_containers
+from coterie.runner.files.exchange import ExchangeDirectory
+from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
+from coterie.runner.jobs.environment import (
+    prepare_container_environment,
+    prepare_job_environment,
+)
+from coterie.runner.jobs.job import JobRun
+from coterie.runner.jobs.job_outcome import JobOutcome
+from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
+from coterie.runner.jobs.job_trace import UNKNOWN_IMAGES
+from coterie.runner.jobs.proxies import find_proxy_credentials, withhold_proxy_credentials
+from coterie.runner.jobs.runner_settings import RunnerSettings, select_added_variables
+from coterie.runner.jobs.sandboxes import Sandboxes, complete_isolation
+from coterie.runner.jobs.task_access import grant_task_access
+from coterie.runner.jobs.tool_cache import link_tool_caches
+from coterie.runner.output.masks import MaskedLog
+from coterie.runner.spares import Spares
+from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.gpu_pool import GpuAccess
+from coterie.sandbox.isolation.control_groups import ControlGroups
+from coterie.sandbox.isolation.failure_hints import build_failure_hints
+from coterie.sandbox.isolation.isolation import Confinement, ResourceLimits
+from coterie.sandbox.isolation.job_processes import CannotStart, JobProcesses, job_processes
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.workspace import link_repository_name
+from coterie.system.disk import compute_default_job_disk
+from coterie_protocols.names import OFFLINE_LABEL
+from coterie_protocols.results import format_timeout
+from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.token_permissions import may_request_identity, names_identity
+
+if TYPE_CHECKING:
+    from coterie.runner.service import ToolkitService
+    from coterie.runner.service.gateway import Gateway
+
+
+@dataclass(frozen=True, slots=True)
+class JobLauncher:
+    """The parts of the machine that its jobs share. `env` is the environment that their steps start from."""
+
+    settings: RunnerSettings
+    env: Mapping[str, str]
+    work_dir: Path
+    image_dir: Path
+    sandboxes: Sandboxes
+    supervisors: Supervisors
+    groups: ControlGroups
+    engines: EngineProvider
+    spares: Spares
+
+    async def run(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
+        """Run a job whose workspace exists."""
+        self.settings.on_job(request)
+        settings, log = self.settings, MaskedLog(request.log, request.config.masker)
+        if settings.measures_disk_limit:
+            disk = compute_default_job_disk(self.work_dir)
+            settings = replace(settings, job_limits=replace(settings.job_limits, disk=disk))
+        log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
+        authority = get_planned_authority(request.config.submission)
+        actions = ActionFinder(
+            settings.actions if authority.is_trusted else settings.actions.for_untrusted(),
+            request.config.workspace,
+            log.handle_line,
+            settings.policy,
+            request.source,
+            request.config.submission.plan.file,
+            is_top_level=not request.config.submission.git.workflow_ref,
+        )
+        isolation = await self.sandboxes.select_isolation(self.settings, request.config.submission)
+        timeout = request.job.timeout_minutes  # an expression cannot be evaluated before the job is set up
+        minutes = timeout if isinstance(timeout, int | float) and timeout > 0 else settings.limits.job_minutes
+        with trio.move_on_after(minutes * 60) as limit, request.cancellation.interruptible() as wait:
+            if settings.offers_sudo:
+                isolation = await self.sandboxes.overlay.apply_to(
+                    isolation, self.supervisors, self.work_dir, log.handle_line
+                )
+        if limit.cancelled_caught or wait.cancelled_caught:
+            reason = request.cancellation.reason or format_timeout(minutes)
+            log.handle_line(f"The job was cancelled while it waited for the sandbox: {reason}")
+            return JobOutcome("cancelled", reason)
+        if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
+            caches = authority.describe_caches(request.cache_access)
+            names = request.config.task.requesters or request.config.submission.git.actor
+            requested = f"; requested by {names}" if names else ""
+            log.handle_line(f"Authority: {authority.describe()}; {caches}{requested}")
+        online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
+        isolation = await complete_isolation(isolation, settings, self.env.get("PATH", ""), online)
+        is_strict = isolation.confinement.is_strict
+        log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
+        if authority.origin and not is_strict and request.config.task.owners:
+            log.handle_line("This machine allows untrusted code outside the strict sandbox (`untrusted_isolation`).")
+        if isolation.problem:
+            log.handle_line(
+                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
+            )
+        repository, trace = request.config.submission.git.repository, request.config.trace
+        workspace, mirrors, env = request.config.workspace, settings.mirrors, request.config.base_env
+        if is_strict:
+            mirrors = mirrors.without_credentials()
+            env = withhold_proxy_credentials(env, settings.env_patterns, log.handle_line)
+        if request.job.container is not None:  # it shares HOME
+            mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
+        env = prepare_job_environment(workspace, env, isolation.confinement, mirrors, self.sandboxes.overlay.remedy)
+        for credential in (*settings.mirrors.credentials, *find_proxy_credentials(settings.env)):
+            request.config.masker.add(credential)
+        if gpus.reserved:
+            log.handle_line(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
+        if request.job.container is None:
+            env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
+        installations = link_tool_caches(workspace, settings.isolation.tool_caches)
+        link_repository_name(request.config.workspace, repository)
+        store = GuardedArtifactStore(
+            request.store, request.config.masker, request.cache_access, request.debugger, trace
+        )
+        confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
+        log.handle_line(f"Network: {confinement.network_description}")
+        async with AsyncExitStack() as stack:
+            exchange = stack.enter_context(ExchangeDirectory(workspace.files))
+            group = stack.enter_context(self.groups.create_for_job(workspace.root.name, settings.job_limits))
+            devices = gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics)
+            confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files, devices=devices)
+            # The clients of the machine's engine are subject to the job's disk quota, but are otherwise trusted.
+            client_confinement = Confinement(
+                job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)
+            )
+            setup = ContainerJobConfig(
+                repository=repository,
+                workspace=request.config.workspace,
+                exchange=exchange,
+                write=log.handle_line,
+                level=isolation.level,
+                limits=settings.job_limits,
+                network=confinement.network,
+                has_private_network=confinement.network and confinement.slirp_program is not None,
+                gpus=gpus,
+                variables={**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)},
+                tools=installations,
+                token_files=confinement.token_files,
+                is_strict=is_strict,
+                # A job without a sandbox can read the logins itself.
+                uses_machine_logins=authority.is_trusted
+                and (settings.uses_registry_logins or isolation.level == "host"),
+                kill_switch=request.kill_switch,
+                trace=trace,
+            )
+            images = ImageAccess(
+                self.image_dir, authority, request.cache_access, request.config.masker, setup.write, trace
+            )
+            engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
+            actions.has_own_engine = engine.prepared is not None and not has_remote_builder(request.job)
+            request = replace(
+                request, config=replace(request.config, base_env={**engine.variables, **env}), store=store
+            )
+            async with (
+                job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch) as processes,
+                self._grant_token(request, processes, log.handle_line, online) as gateway,
+                grant_task_access(request.api, gateway.config if gateway else request.config, request.job) as config,
+                _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
+                job_containers(
+                    self.engines,
+                    replace(setup, own_engine=engine.create_service(processes), engine_remedy=engine.remedy),
+                    lambda: job_processes(self.supervisors, settings.grace, client_confinement, request.kill_switch),
+                    partial(_open_port, processes),
+                ) as containers,
+            ):
+                for port in confinement.loopback_ports:
+                    await _open_port(processes, port)
+                sources = actions.sources.with_shared(gateway.find_shared if gateway else None, config.submission.git)
+                actions.sources = replace(sources, trace=trace)
+                tools = JobResources(
+                    processes=processes,
+                    containers=containers,
+                    exchange=exchange,
+                    actions=actions,
+                    store=store,
+                    service=service,
+                    source=request.source,
+                    log=log,
+                    report=request.report,
+                    on_step=request.on_step,
+                    cancellation=request.cancellation,
+                    failure_hints=build_failure_hints(confinement, engine.remedy),
+                    gateway=gateway,
+                    debugger=request.debugger,
+                    is_strict=is_strict,
+                    spares=self.spares.for_job(config, request.job.id, isolation, request.cache_access),
+                )
+                try:
+                    outcome = await JobRun(config, request.job, tools, settings.limits).run()
+                finally:  # background processes must not run on while the containers are removed, which can be slow
+                    with trio.CancelScope(shield=True):
+                        await containers.stop_own_engine()
+                        await processes.kill_all()
+        if containers.has_used_own_engine and (
+            engine.has_layers or not (request.job.container or request.job.services)
+        ):
+            trace.block(UNKNOWN_IMAGES)
+        self.sandboxes.save_probe()
+        outcome.reason = request.config.masker.mask(outcome.reason)
+        if processes.orphans_killed and not containers.has_used_own_engine:
+            log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
+        return outcome
+
+    @asynccontextmanager
+    async def _grant_token(
+        self, request: JobRequest, processes: JobProcesses, write: Callable[[str], None], online: bool
+    ) -> "AsyncGenerator[Gateway | None]":
+        """Yield the job's gateway, or None if its repository provides no token.
+
+        A job without network access gets no gateway.
+        """
+        config, task = request.config, request.config.task
+        async with AsyncExitStack() as stack:
+            token, gateway = None, None
+            if request.tokens is not None and online:
+                token = await stack.enter_async_context(
+                    request.tokens.issue(
+                        task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, "")
+                    )
+                )
+            if online and token is None:
+                config.trace.block("it had no gateway that could observe its requests to the repository")
+            if token is not None:
+                from coterie.runner.service.gateway import open_gateway
+
+                actions = (step.uses for step in request.job.steps if step.uses)
+                runs_actions = any(may_use_toolkit(action, self.settings.actions) for action in actions)
+                gateway = await stack.enter_async_context(open_gateway(token, config, request.job, runs_actions))
+                await _open_port(processes, gateway.port)
+                granted = ", ".join(f"{scope}: {level}" for scope, level in sorted(token.permissions.items()))
+                granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
+                write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
+            permissions = request.get_permissions({}) if may_request_identity(config.submission) else {}
+            if gateway and token and callable(token.identity) and permissions.get("id-token") == "write":
+                from coterie.runner.service.identity_endpoint import serve_identity
+
+                open_port = partial(_open_port, processes)
+                await stack.enter_async_context(serve_identity(gateway, token.identity, open_port, write))
+            elif names_identity(permissions):
+                from coterie.ports.relay import NO_IDENTITY
+
+                reason = token.identity if token else "it needs network access, and an event of an added repository"
+                write(f"##[warning]{NO_IDENTITY}: {reason}")
+            yield gateway
+
+
+async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:
+    try:
+        await processes.open_port(port, job_port)
+    except CannotStart as error:
+        raise JobStepFailed(str(error)) from None
+
+
+def _open_toolkit_service(
+    request: JobRequest, settings: RunnerSettings, open_port: Callable[[int], Awaitable[None]], level: str
+) -> "AbstractAsyncContextManager[ToolkitService | None]":
+    """Return the context manager of the toolkit service, or a null context if no action can use the service.
+
+    The service's directory is next to the workspace, so the job can write to it only through the service. Uploads have
+    a separate quota equal to the job's disk limit.
+    """
+    if not any(step.uses and may_use_toolkit(step.uses, settings.actions) for step in request.job.steps):
+        return nullcontext()
+    from coterie.runner.caches import get_cache_scopes
+    from coterie.runner.service import ToolkitService, reachable_address
+    from coterie.runner.service.storage import UPLOAD_BYTES_MAX
+
+    config = request.config
+    directory = config.workspace.root.with_suffix(".service")
+    scopes = get_cache_scopes(config.submission)
+    bytes_max = settings.job_limits.disk or UPLOAD_BYTES_MAX
+    task = config.task
+    return ToolkitService(
+        *(request.store, directory, task.run, task.task, scopes, bytes_max, open_port),
+        is_secret=config.masker.reveals_secret,
+        address=reachable_address(level),
+        trace=config.trace,
+    ).open()
