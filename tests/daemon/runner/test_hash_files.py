@@ -104,3 +104,17 @@ async def test_hash_files_works_in_a_job(tmp_path: Path) -> None:
     assert "changed []" in harness.log.lines
     assert result.status == "failure"
     assert "not allowed" in result.reason
+
+
+async def test_the_key_of_a_cache_is_not_hashed_again_after_the_steps(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
+    steps = """
+- uses: actions/cache@v4
+  with:
+    path: packages
+    key: key-${{ hashFiles('**/lock') }}
+- run: mkdir packages && ln -s nowhere packages/lock
+"""
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)))
+    assert result.status == "success", result.reason
+    assert "Cache saved with key: key-" in harness.log.lines

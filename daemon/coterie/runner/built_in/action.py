@@ -129,6 +129,9 @@ class BuiltInAction:
     unsupported: Mapping[str, str] = field(default_factory=dict[str, str])
     unneeded: Mapping[str, str] = field(default_factory=dict[str, str])
     enters_container: bool = False
+    settled: tuple[str, ...] = ()
+    """The inputs that `post` does not need once `main` has saved its state. Their `hashFiles` would search again, now
+    also in the installed dependencies."""
 
 
 _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")

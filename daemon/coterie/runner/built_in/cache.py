@@ -179,6 +179,7 @@ _UNNEEDED: Final = {**_CROSS_OS, "upload-chunk-size": "caches are not uploaded"}
 CACHE: Final = BuiltInAction(
     main=_restore,
     post=_save_post_job,
+    settled=("key", "restore-keys"),
     enters_container=True,
     inputs=_RESTORE_INPUTS,
     unsupported={"save-always": "as on GitHub, use actions/cache/save with `if: always()`"},

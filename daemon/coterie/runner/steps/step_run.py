@@ -202,9 +202,10 @@ def _evaluate_step_condition(step: StepContext) -> Decision:
 
     action = step.use.action
     assert action is not None, "only actions have pre and post stages"
-    # The condition belongs to the action, so `inputs` refers to the action's inputs.
-    inputs: Json = dict(evaluate_inputs(step, action.definition))
-    return decide_step(action.get_condition(step.stage), {**step.contexts, "inputs": inputs}, functions)
+    condition = action.get_condition(step.stage)
+    # The condition belongs to the action, so `inputs` refers to the action's inputs. They can be slow to evaluate.
+    inputs: Json = dict(evaluate_inputs(step, action.definition)) if "inputs" in condition.lower() else {}
+    return decide_step(condition, {**step.contexts, "inputs": inputs}, functions)
 
 
 async def _execute(step: StepContext) -> None:
