@@ -33,7 +33,7 @@ from coterie_protocols.scheduling.run import Run
 TICK_S: Final = 2.0
 """The interval at which the reporter looks at the clock and the election. It coalesces bursts of changes."""
 RESULT_DELAY_S: Final = 0.1
-"""The same for the end of a run, which someone may be waiting for."""
+"""The shortest interval, which applies at the end of a run, because someone may be waiting for that."""
 STALL_S: Final = 10.0
 """How long an attempt may make no progress before this member counts as failing. The attempt itself continues."""
 TASK_WAIT_S: Final = 20.0
@@ -119,9 +119,9 @@ class CommitReporter:
         with trio.move_on_after(TICK_S):
             if not self.is_active:
                 await trio.sleep_forever()
+            await trio.sleep(RESULT_DELAY_S)
             while True:
                 await changes.wait()
-                await trio.sleep(RESULT_DELAY_S)
                 changed += (batch := changes.take(len(changes.pending)))
                 if any(map(self.peer.replica.runs.has_ended, filter(self._find_commit, self._get_runs(batch)))):
                     break
