@@ -1,12 +1,14 @@
 """Replays the newest changes of real projects as pull requests and merges, in Coterie, act and a warm directory.
 
 REPLAY_PROJECTS lists clones, separated by colons. Each has an untracked `replay.yml`: a workflow with one job, whose
-`run` steps have no conditions or expressions. The limit is the time of those steps in a directory that keeps its files.
+steps have no names or conditions, and whose `run` steps have no expressions. The limit is the time of the `run` steps
+in a directory that keeps its files.
 
 The contenders take turns at each event, so that system load affects all of them equally.
 """
 
 import os
+import re
 import shlex
 import shutil
 import statistics
@@ -15,7 +17,9 @@ import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from datetime import datetime
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -30,13 +34,17 @@ from bench.bench_webhook import deliver, deliver_push, serve_webhooks
 from bench.figures import Effort, Figure, main
 from bench.installations import ROOT, Installation
 from bench.testnets import wait_until
+from coterie.runner.spare_preparer import IDLE_S
 from support.git_repository import WorkTree
 
 PULL_REQUESTS: Final = {Effort.QUICK: 3, Effort.NORMAL: 20, Effort.LONG: 50}
 TIMES_LIMIT_MAX: Final = 1.15
 REUSED_MERGE_S_MAX: Final = 3.0
+PAUSE_S: Final = IDLE_S + 0.5
+"""The idle time after a job. Before it has passed, a daemon has only the spare copies that the job did not take."""
 WORKFLOW_FILE: Final = ".github/workflows/replay.yml"
 TRIGGERS: Final = {"push": {"branches": ["main"]}, "pull_request": None}
+STEP_START: Final = re.compile(r"^(\S+) ##\[group\](Post )?Run (actions/)?", re.MULTILINE)
 
 
 class Event(NamedTuple):
@@ -47,6 +55,7 @@ class Event(NamedTuple):
 
 
 Timer = Callable[[Event], float]
+Profile = dict[str, float]
 
 
 def build_events(tree: WorkTree, project: Path, job: object, count: int) -> Iterator[Event]:
@@ -84,13 +93,25 @@ def time_act(tree: WorkTree, folder: Path, event: Event) -> float:
     return time_command([*command, *shlex.split(os.environ.get("ACT_OPTIONS", ""))], tree.directory, env).elapsed
 
 
+def split_phases(log: str, start_s: float, end_s: float) -> Profile:
+    """Divide the time between two Unix times among the phases of the job with this log."""
+    marks = [(start_s, "before the first step")]
+    for stamp, post, action in STEP_START.findall(log):
+        phase = "after the last step" if post else "in checkout and cache" if action else "in the project's commands"
+        marks.append((datetime.fromisoformat(stamp).timestamp(), phase))
+    profile: Profile = {}
+    for (begin_s, phase), (next_s, _) in pairwise((*marks, (end_s, ""))):
+        profile[phase] = profile.get(phase, 0.0) + next_s - begin_s
+    return profile
+
+
 @contextmanager
-def serve_coterie(tree: WorkTree, home: Path, reused: set[Event] | None = None) -> Generator[Timer]:
-    """Yield a timer from an event's webhook to its green status. With `reused`, collect the events that ran no job."""
+def serve_coterie(tree: WorkTree, home: Path, profiles: dict[Event, Profile], *, reuses: bool) -> Generator[Timer]:
+    """Yield a timer from an event's webhook to its green status. Each event that runs a job gets a profile."""
     env = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "GH_", "GITHUB_"))}
     with serve_webhooks(Installation(home, ROOT), {"isolation": "walled"}, env) as (forge, client, http):
         repo, git_dir = forge.state.push("acme/app", {"README": ""}), str(home / "git/acme/app.git")
-        client.add_repository({"location": f"{forge.url}/acme/app", "reuse_results": reused is not None})
+        client.add_repository({"location": f"{forge.url}/acme/app", "reuse_results": reuses})
 
         def list_results(commit: str) -> set[str]:
             return {status["state"] for status in repo.statuses if status["sha"] == commit} - {"pending"}
@@ -107,16 +128,17 @@ def serve_coterie(tree: WorkTree, home: Path, reused: set[Event] | None = None) 
                 head, base = {"ref": f"change-{number}", "sha": event.commit}, {"ref": "main", "sha": repo.commit}
                 repo.pulls.append(pull := {"number": number, "state": "open", "head": head, "base": base})
                 send = partial(deliver, http, repo, event.name, {"action": "opened", "pull_request": pull})
-            start = time.perf_counter()
+            start_s = time.time_ns() / 1e9
             send()
             wait_until(lambda: bool(list_results(event.commit)), "a final status", TIMEOUT_S, 0.01)
-            elapsed_s, run = time.perf_counter() - start, client.runs(1)["runs"][0]["run"]
-            log = b"".join(client.log(run, "test", None, follow=False))
-            assert list_results(event.commit) == {"success"}, log.decode(errors="replace")
-            if reused is not None and client.run(run)["jobs"][0]["reuse"] == "reused":
-                reused.add(event)
-            wait_for_spares(home / "data")  # their preparation must not slow down the next contender
-            return elapsed_s
+            end_s, run = time.time_ns() / 1e9, client.runs(1)["runs"][0]["run"]
+            log = b"".join(client.log(run, "test", None, follow=False)).decode(errors="replace")
+            assert list_results(event.commit) == {"success"}, log
+            if client.run(run)["jobs"][0]["reuse"] != "reused":
+                profiles[event] = split_phases(log, start_s, end_s)
+                time.sleep(PAUSE_S)
+                wait_for_spares(home / "data")  # their preparation must not slow down the next contender
+            return end_s - start_s
 
         yield time_event
 
@@ -139,14 +161,15 @@ def replay(project: Path, count: int) -> Iterator[Figure]:
     [job] = yaml.safe_load((project / "replay.yml").read_text())["jobs"].values()
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coterie-bench-")))
-        tree, warm, reused = WorkTree.create(folder / "tree"), WorkTree(folder / "warm"), set[Event]()
+        tree, warm = WorkTree.create(folder / "tree"), WorkTree(folder / "warm")
+        profiles, not_reused = dict[Event, Profile](), dict[Event, Profile]()
         events = list(build_events(tree, project, job, count))
         tree.git("worktree", "add", "--quiet", "--detach", str(warm.directory), events[0].commit)
         timers: dict[str, Timer] = {
             "limit": partial(time_limit, warm, [step["run"] for step in job["steps"] if "run" in step]),
             **({"act": partial(time_act, tree, folder / "act")} if shutil.which(ACT) else {}),
-            "coterie": stack.enter_context(serve_coterie(tree, folder / "plain")),
-            "reuse": stack.enter_context(serve_coterie(tree, folder / "reuse", reused)),
+            "coterie": stack.enter_context(serve_coterie(tree, folder / "plain", profiles, reuses=False)),
+            "reuse": stack.enter_context(serve_coterie(tree, folder / "reuse", not_reused, reuses=True)),
         }
         times: dict[Event, dict[str, float]] = {}
         for number, event in enumerate(events, 1):
@@ -154,7 +177,10 @@ def replay(project: Path, count: int) -> Iterator[Figure]:
             progress = ", ".join(f"{name} {seconds:.2f} s" for name, seconds in times[event].items())
             print(f"{project.name} {number}/{len(events)} {event.name}: {progress}", file=sys.stderr)
     del times[events[0]]  # it fills the caches
-    yield from report(project.name, times, reused)
+    yield from report(project.name, times, times.keys() - not_reused.keys())
+    for phase in profiles[events[0]]:
+        mean_s = statistics.mean(profiles[event][phase] for event in times)
+        yield Figure(what=f"{project.name}: mean {phase}", value=mean_s, unit="s")
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
