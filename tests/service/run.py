@@ -89,6 +89,18 @@ jobs:
     container: localhost/small
     steps: [{run: test ! -e /etc/passwd}]
 """
+DOCKER_JOB = """\
+on: push
+jobs:
+  build:
+    runs-on: ubuntu-latest
+    steps:
+      - run: docker import /srv/small.tar localhost/base
+      - run: printf 'FROM localhost/base\\nRUN echo built >/note\\n' >Dockerfile && docker build --tag app .
+      - run: docker network create private && docker run --detach --name app --network private -p 80:80 app sleep 600
+      - run: test "$(docker exec app cat /note)" = built
+      - run: docker run --privileged -v /:/host app sh -c 'test -e /host/etc/passwd && test ! -e /host/home/alice'
+"""
 STAND_IN_GPUS = """\
 set -e
 for name in nvidiactl nvidia0 nvidia1; do mknod -m 666 /dev/$name c 1 3; done
@@ -227,6 +239,7 @@ def check_fresh_install(one: Machine) -> None:
     one.run(SMALL_IMAGE, "root")
     wait_for(one, run := submit(one, CONTAINER_JOB), "success")
     expect(one.run(f"coterie logs {run}"), "podman, in the job's sandbox")
+    wait_for(one, submit(one, DOCKER_JOB), "success")
     check_untrusted_jobs(one)
     one.run("sudo coterie service uninstall --purge")
     one.run("test ! -e /var/lib/coterie && test ! -e /opt/coterie && ! getent group coterie")
