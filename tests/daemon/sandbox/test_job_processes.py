@@ -13,6 +13,7 @@ import psutil
 import pytest
 import trio
 
+from coterie.sandbox.isolation.isolation import Confinement, NotConfined
 from coterie.sandbox.isolation.job_processes import (
     CannotStart,
     Exit,
@@ -32,6 +33,14 @@ PATH = os.environ["PATH"]
 
 def sh(script: str, directory: Path, **env: str) -> JobCommand:
     return JobCommand(("/bin/sh", "-c", script), {"PATH": PATH, **env}, directory)
+
+
+async def test_no_command_runs_before_the_token_files_are_hidden(tmp_path: Path) -> None:
+    confinement = Confinement("landlock", str(tmp_path), awaits_token_files=True)
+    async with job_processes(Supervisors("t-hide"), SHORT_GRACE, confinement) as processes:
+        with pytest.raises(NotConfined, match="files to hide"):
+            await processes.run(sh("touch ran", tmp_path), print)
+    assert not (tmp_path / "ran").exists()
 
 
 async def test_output_and_exit_code(tmp_path: Path) -> None:

@@ -88,8 +88,6 @@ def prepare_job_environment(
     }
     if level != "host" or os.geteuid() != 0:
         job_env["PIP_BREAK_SYSTEM_PACKAGES"] = "1"  # safe: pip installs for the job's user only
-    if level != "host" and not confinement.overlay_dirs:
-        job_env |= _link_toolchains(workspace, confinement.token_files)
     for name, text in {**_HOME_FILES, **mirrors.files}.items():
         if name != NPM_FILE:
             _write_readable(workspace.home, name, text)
@@ -121,7 +119,7 @@ def _write_readable(directory: Path, name: str, text: str) -> Path:
     return file
 
 
-def _link_toolchains(workspace: Workspace, token_files: tuple[str, ...]) -> dict[str, str]:
+def link_toolchains(workspace: Workspace, token_files: tuple[str, ...]) -> dict[str, str]:
     """Give the job writable version manager directories that link to the user's read-only installed versions.
 
     Return the variables that point to them.

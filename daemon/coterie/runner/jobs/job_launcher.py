@@ -17,6 +17,7 @@ from coterie.runner.containers.job_containers import ContainerJobConfig, job_con
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
 from coterie.runner.jobs.environment import (
+    link_toolchains,
     prepare_container_environment,
     prepare_job_environment,
 )
@@ -36,9 +37,10 @@ from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import GpuAccess
 from coterie.sandbox.isolation.control_groups import ControlGroups
 from coterie.sandbox.isolation.failure_hints import build_failure_hints
-from coterie.sandbox.isolation.isolation import Confinement, ResourceLimits
+from coterie.sandbox.isolation.isolation import Confinement, Isolation, ResourceLimits
 from coterie.sandbox.isolation.job_processes import CannotStart, JobProcesses, job_processes
 from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.sandbox.workspace import link_repository_name
 from coterie.system.disk import compute_default_job_disk
 from coterie_protocols.names import OFFLINE_LABEL
@@ -102,7 +104,7 @@ class JobLauncher:
             requested = f"; requested by {names}" if names else ""
             log.handle_line(f"Authority: {authority.describe()}; {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
-        isolation = await complete_isolation(isolation, settings, self.env.get("PATH", ""), online)
+        isolation = await complete_isolation(isolation, settings, online)
         is_strict = isolation.confinement.is_strict
         log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
         if authority.origin and not is_strict and request.config.task.owners:
@@ -153,7 +155,6 @@ class JobLauncher:
                 gpus=gpus,
                 variables={**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)},
                 tools=installations,
-                token_files=confinement.token_files,
                 is_strict=is_strict,
                 # A job without a sandbox can read the logins itself.
                 uses_machine_logins=authority.is_trusted
@@ -166,11 +167,19 @@ class JobLauncher:
             )
             engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
             actions.has_own_engine = engine.prepared is not None and not has_remote_builder(request.job)
+            sandbox = replace(engine.confinement, awaits_token_files=isolation.level != "host")
+            processes = await stack.enter_async_context(
+                job_processes(self.supervisors, settings.grace, sandbox, request.kill_switch)
+            )
+            if sandbox.awaits_token_files:
+                isolation = await self._hide_token_files(isolation, processes)
+                setup = replace(setup, token_files=isolation.confinement.token_files)
+                if not confinement.overlay_dirs:
+                    env = {**env, **link_toolchains(workspace, isolation.confinement.token_files)}
             request = replace(
                 request, config=replace(request.config, base_env={**engine.variables, **env}), store=store
             )
             async with (
-                job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch) as processes,
                 self._grant_token(request, processes, log.handle_line, online) as gateway,
                 grant_task_access(request.api, gateway.config if gateway else request.config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
@@ -218,6 +227,13 @@ class JobLauncher:
         if processes.orphans_killed and not containers.has_used_own_engine:
             log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
         return outcome
+
+    async def _hide_token_files(self, isolation: Isolation, processes: JobProcesses) -> Isolation:
+        """Complete a job's sandbox, and return its isolation with the files that it hides."""
+        confinement, search_path = isolation.confinement, self.env.get("PATH", "")
+        files = await trio.to_thread.run_sync(find_token_files, self.settings.isolation, confinement, search_path)
+        await processes.hide_files(files)
+        return replace(isolation, confinement=replace(confinement, token_files=(*confinement.token_files, *files)))
 
     @asynccontextmanager
     async def _grant_token(

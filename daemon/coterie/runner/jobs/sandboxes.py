@@ -13,7 +13,6 @@ from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation, hide_owners_data
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.policy import DeniedByPolicy, describe_sandbox_gap
@@ -87,15 +86,11 @@ class Sandboxes:
             self._probe_cache.save(self._isolation.confinement)
 
 
-async def complete_isolation(
-    isolation: Isolation, settings: SandboxSettings, search_path: str, online: bool
-) -> Isolation:
-    """Add what can change between jobs: the token files and data to hide, and the exceptions to the firewall."""
+async def complete_isolation(isolation: Isolation, settings: SandboxSettings, online: bool) -> Isolation:
+    """Add what can change between jobs: the data to hide, and the exceptions to the firewall."""
     confinement, mirrors = isolation.confinement, settings.mirrors
     if isolation.level == "host":
         return isolation
-    files = await trio.to_thread.run_sync(find_token_files, settings.isolation, confinement, search_path)
-    confinement = replace(confinement, token_files=files)
     if settings.strict is not None and confinement.is_strict:
         confinement = await trio.to_thread.run_sync(hide_owners_data, confinement, settings.strict)
     if settings.strict is not None and confinement.firewall_program and online:

@@ -123,6 +123,8 @@ class Confinement:
     events: tuple[str, ...] = ()
     devices: tuple[str, ...] = ()
     token_files: tuple[str, ...] = ()
+    awaits_token_files: bool = False
+    """Whether more follow through `JobProcesses.hide_files`, so that the search overlaps with the sandbox's set-up."""
     account: str = ""
     is_strict: bool = False
     firewall_program: str | None = None

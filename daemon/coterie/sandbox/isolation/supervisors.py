@@ -62,8 +62,8 @@ class Supervisors:
             with exit_socket:
                 try:
                     with local_socket:
-                        with remote_socket, remote_exit_socket, _open_arguments(confinement) as arguments:
-                            descriptors = (remote_socket.fileno(), arguments.fileno(), remote_exit_socket.fileno())
+                        with remote_socket, remote_exit_socket, open_arguments(confinement.to_arguments()) as file:
+                            descriptors = (remote_socket.fileno(), file.fileno(), remote_exit_socket.fileno())
                             await self._request("supervise", id_, confinement.network_plan, descriptors=descriptors)
                         yield SupervisorSocket(name, local_socket)
                 finally:
@@ -105,7 +105,6 @@ class Supervisors:
         return start_interpreter("fork_server", new_spawner_id(self._prefix), self._niceness)
 
 
-def _open_arguments(confinement: Confinement) -> BinaryIO:
-    """Return a file with the arguments of `confine`. The paths to hide can exceed the size of a message."""
-    arguments: Any = confinement.to_arguments()
+def open_arguments(arguments: Any) -> BinaryIO:
+    """Return a file with the arguments of a request. The paths to hide can exceed the size of a message."""
     return open(create_memfd(marshal.dumps(arguments)), "rb")

@@ -8,6 +8,8 @@ Descriptor 3 is a SOCK_SEQPACKET socket connected to the runner. Requests are ma
 - ("prepare", network): fork a spare supervisor, which sets up this network and waits for a "supervise" with the same.
 - ("kill", id): kill an unresponsive supervisor.
 
+If its arguments say so, a supervisor's first request must be ("hide",), with a file that lists more token files.
+
 There are no replies. A supervisor that cannot confine itself sends ("failed", UNKNOWN, text) and exits.
 
 The fork server is also a child subreaper, so it inherits and kills the descendants of a supervisor that was killed.
@@ -17,6 +19,7 @@ When the runner disconnects, the supervisors' sockets close too, and the fork se
 import _signal as signal  # see supervisor.py
 import _socket as socket
 import array
+import errno
 import marshal
 import os
 import select
@@ -223,10 +226,10 @@ def _supervise(channel: int, network: NetworkPlan | None) -> None:
         try:
             if failure is not None:
                 raise failure
-            limits = confine(private_network, shifted_root, *confinement)
+            limits = confine(engine, private_network, shifted_root, *confinement)
             deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
-            engine.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
+            _report_failure(engine, error)
             return
         prepare_supervision()
         Supervisor(engine, limits, private_network).serve()
@@ -237,7 +240,23 @@ def _supervise(channel: int, network: NetworkPlan | None) -> None:
         os._exit(0)
 
 
+def _report_failure(runner: socket.socket, error: OSError) -> None:
+    try:
+        runner.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
+    except (BrokenPipeError, ConnectionResetError):
+        return  # the job was cancelled during its set-up
+
+
+def _receive_token_files(runner: socket.socket) -> tuple[str, ...]:
+    data, ancillary, _, _ = runner.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(array.array("i").itemsize))
+    if not data or marshal.loads(data) != ("hide",):
+        raise OSError(errno.EPROTO, "the files to hide are unknown", "token files")
+    with open(array.array("i", ancillary[0][2])[0], "rb") as file:
+        return tuple(marshal.loads(file.read()))
+
+
 def confine(
+    runner: socket.socket,
     private_network: PrivateNetwork | None,
     shifted_root: ShiftedRoot | None,
     level: str,
@@ -255,6 +274,7 @@ def confine(
     oom_event_files: list[str],
     devices: tuple[str, ...],
     token_files: tuple[str, ...],
+    awaits_token_files: bool,
     account: str,
     is_strict: bool,
     limits: tuple[float, int, int, int, int],
@@ -277,6 +297,11 @@ def confine(
     _, memory, *_ = limits
     enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
     layers: list[int] = []
+    private = list_private_paths(skeleton_dir) if is_strict else ()
+
+    def list_masked() -> tuple[str, ...]:
+        return (*token_files, *private, *(_receive_token_files(runner) if awaits_token_files else ()))
+
     match level:
         case "bwrap":
             layers_fd = enter_sandbox(
@@ -292,7 +317,7 @@ def confine(
                 subordinate,
                 aliases,
                 devices,
-                (*token_files, *(list_private_paths(skeleton_dir) if is_strict else ())),
+                list_masked,
                 allows_setuid=not is_strict,
                 account=account,
                 layers_dir=layers_dir,
@@ -302,7 +327,7 @@ def confine(
             pin_proc()
         case "landlock":
             isolate_shared_memory(memory)
-            apply_landlock([job_dir, *devices], shown, hidden, token_files)
+            apply_landlock([job_dir, *devices], shown, hidden, list_masked())
         case "host":
             pass
         case _:

@@ -14,6 +14,7 @@ import fcntl
 import os
 import stat
 import struct
+from collections.abc import Callable
 
 from coterie.sandbox.processes.landlock import scope_abstract_sockets
 from coterie.sandbox.processes.masking import Masks
@@ -117,7 +118,7 @@ def enter_sandbox(
     subordinate: SubordinateIds = (),
     aliases: tuple[tuple[str, str], ...] = (),
     extra_devices: tuple[str, ...] = (),
-    masked: tuple[str, ...] = (),
+    list_masked: Callable[[], tuple[str, ...]] = tuple,
     allows_setuid: bool = False,
     *,
     layers_dir: str,
@@ -135,8 +136,9 @@ def enter_sandbox(
     `subordinate` IDs become the job's users, in `shifted_root` if that was created in advance. With them,
     `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
     `aliases` pairs directories with additional paths to mount them on.
-    `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing,
-    empty or redacted. `masked` directories are writable, and empty except for the `shown` paths inside them.
+    `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `list_masked` is called as
+    late as possible. Its files are missing, empty or redacted, and its directories are writable, and empty except for
+    the `shown` paths inside them.
 
     Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
     the caller can measure them. `account` is the line of /etc/passwd for the job's user.
@@ -152,8 +154,8 @@ def enter_sandbox(
     devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     os.makedirs(layers_dir, 0o700, exist_ok=True)
     make_read_only(layers := clone_tree(layers_dir))
-    if _HOME_DIR in hidden:
-        hidden, masked = [path for path in hidden if path != _HOME_DIR], (*masked, _HOME_DIR)
+    home = [_HOME_DIR] if _HOME_DIR in hidden else []
+    hidden = [path for path in hidden if path != _HOME_DIR]
     _build_mounts(
         job_dir,
         tmp,
@@ -163,7 +165,7 @@ def enter_sandbox(
         aliases,
         (overlay_dirs, skeleton_dir, layers_dir),
         build_shm_options(memory),
-        Masks([path for path in masked if path not in hidden], f"{layers_dir}/masks", account),
+        lambda: Masks([path for path in (*list_masked(), *home) if path not in hidden], f"{layers_dir}/masks", account),
         **features,
     )
     if private_network:
@@ -194,7 +196,7 @@ def _build_mounts(
     aliases: tuple[tuple[str, str], ...],
     overlay_config: tuple[tuple[str, ...], str, str],
     shared_memory: str,
-    masks: Masks,
+    create_masks: Callable[[], Masks],
     has_gateway: bool,
     has_users: bool,
 ) -> None:
@@ -213,8 +215,6 @@ def _build_mounts(
         except FileNotFoundError:
             if os.path.exists(path):  # otherwise the host has removed the directory since it was listed
                 raise
-    for path, overlay in overlays.items():
-        masks.delete_from_overlay(overlay, path)
     system_overlays = [path for path in system_dirs if path in overlays]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
@@ -227,6 +227,9 @@ def _build_mounts(
     # A device on a read-only mount can still be written to, but its owner and permissions cannot be changed.
     for path in (trees.keys() & {*shown, *devices}) - overlays.keys():
         make_read_only(trees[path])
+    masks = create_masks()
+    for path, overlay in overlays.items():
+        masks.delete_from_overlay(overlay, path)
     make_read_only("/")
     for path in system_overlays:
         attach_overlay(overlays[path], path, submounts)
