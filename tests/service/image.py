@@ -17,6 +17,7 @@ PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "dbus-user-session", "libpam-systemd", "sudo", "procps", "iproute2"),
     *("git", "pipx", "python3-venv", "libgmp10", "ca-certificates"),
     *("podman", "uidmap", "crun", "slirp4netns", "nftables", "fuse-overlayfs", "netavark", "aardvark-dns"),
+    *("iptables", "catatonit"),
 )
 USER_SETUP = """
 useradd --create-home --shell /bin/bash --groups sudo alice
