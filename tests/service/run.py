@@ -97,7 +97,7 @@ jobs:
     steps:
       - run: docker import /srv/small.tar localhost/base
       - run: printf 'FROM localhost/base\\nRUN echo built >/note\\n' >Dockerfile && docker build --tag app .
-      - run: docker network create private && docker run --detach --name app --network private -p 80:80 app sleep 600
+      - run: docker network create backend && docker run --detach --name app --network backend -p 80:80 app sleep 600
       - run: test "$(docker exec app cat /note)" = built
       - run: docker run --privileged -v /:/host app sh -c 'test -e /host/etc/passwd && test ! -e /host/home/alice'
 """
@@ -240,6 +240,7 @@ def check_fresh_install(one: Machine) -> None:
     wait_for(one, run := submit(one, CONTAINER_JOB), "success")
     expect(one.run(f"coterie logs {run}"), "podman, in the job's sandbox")
     wait_for(one, submit(one, DOCKER_JOB), "success")
+    expect(one.run("coterie doctor"), "✓ containers")
     check_untrusted_jobs(one)
     one.run("sudo coterie service uninstall --purge")
     one.run("test ! -e /var/lib/coterie && test ! -e /opt/coterie && ! getent group coterie")

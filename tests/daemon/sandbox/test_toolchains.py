@@ -270,3 +270,13 @@ async def test_any_number_of_files_can_be_hidden(tmp_path: Path, home: Path, lev
     result = await harness.run_steps(f"- run: cat {records}/*-399.json || true")
     assert result.status == "success", harness.log.text
     assert "s3cr3t" not in harness.log.text
+
+
+async def test_the_pip_that_pipx_shares_is_visible(tmp_path: Path, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Built-in actions install tools with it, and job containers mount it."""
+    write_program(module := home / ".local/pipx/shared/site-packages/pip/__init__.py", "")
+    monkeypatch.syspath_prepend(module.parents[1])
+    monkeypatch.delitem(sys.modules, "pip", raising=False)
+    harness = make_harness(tmp_path, "/none")
+    result = await harness.run_steps(f"- run: cat {module}")
+    assert result.status == "success", harness.log.text

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import astuple, dataclass, field, fields, replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, Literal
 
@@ -390,9 +391,12 @@ def _find_linked_programs(search_path: str) -> Iterator[str]:
 
 
 def list_runtime_paths() -> tuple[str, ...]:
-    """Return the directories of Python and Coterie, which run the built-in actions inside the sandbox."""
+    """Return the directories of Python, pip and Coterie, which run the built-in actions inside the sandbox."""
     packages = (str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols))
-    return *_list_python_paths(sys.prefix), *_list_python_paths(sys.base_prefix), *packages
+    paths = (*_list_python_paths(sys.prefix), *_list_python_paths(sys.base_prefix), *packages)
+    if (pip := find_spec("pip")) and pip.origin and not is_below(pip.origin, paths):  # pipx keeps it elsewhere
+        return *paths, str(Path(pip.origin).parents[1])
+    return paths
 
 
 def _list_python_paths(prefix: str) -> Iterable[str]:
