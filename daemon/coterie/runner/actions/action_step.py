@@ -39,7 +39,10 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
             step.job.started_actions.append(step.use)
     key = remote.key if remote and isinstance(definition, BuiltInAction) else ""
     own_commit = find_own_commit(key, step.use.step.with_)
-    inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition, omits_ref=bool(own_commit)))
+    omitted = ["ref"] if own_commit else []
+    if step.stage == "post" and step.use.state and isinstance(definition, BuiltInAction):
+        omitted += definition.settled
+    inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition, omitted))
     trace = step.job.config.trace
     if isinstance(definition, BuiltInAction):
         if step.stage == "main":
@@ -72,10 +75,10 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
 
 
 def evaluate_inputs(
-    step: StepContext, definition: ActionFile | BuiltInAction, omits_ref: bool = False
+    step: StepContext, definition: ActionFile | BuiltInAction, omitted: Sequence[str] = ()
 ) -> dict[str, str]:
     """Return the step's inputs, with defaults for the missing ones. Raise ExpressionError on failure."""
-    inputs = step.render_all({**step.use.step.with_, "ref": ""} if omits_ref else step.use.step.with_)
+    inputs = step.render_all({name: text for name, text in step.use.step.with_.items() if name not in omitted})
     if isinstance(definition, ActionFile):
         supplied = {name.lower() for name in inputs}
         defaults = {name: spec.default for name, spec in definition.inputs.items() if name.lower() not in supplied}
