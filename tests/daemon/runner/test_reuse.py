@@ -122,7 +122,7 @@ async def test_the_inputs_that_every_job_has(machine: Machine) -> None:
         ("- run: url=${GITHUB_API_URL%/api*}; exec 3<>/dev/tcp/127.0.0.1/${url##*:}; echo >&3; read <&3", "its token"),
         ("- run: 'false'\n  continue-on-error: true", "tolerated the failure"),
         ("- run: echo $GITHUB_REF", "unknown: github.ref"),
-        ("- run: echo ${{ hashFiles('.git/HEAD') }}", "unknown: github.ref, github.sha"),
+        ("- run: d=.g; mkdir -p ${d}it; touch ${d}it/x\n- run: echo ${{ hashFiles('**') }}", "github.ref, github.sha"),
         ("- run: false && docker run alpine || true", "containers"),
         ("- run: echo ['docker', 'run']", "containers"),
         ("- run: 'true'\n  env: {COTERIE_REUSE: false}", "it sets COTERIE_REUSE"),

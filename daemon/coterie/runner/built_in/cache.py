@@ -241,6 +241,6 @@ async def save_packages(call: ActionCall) -> None:
 
 async def _hash_dependency_files(call: ActionCall, patterns: str) -> str:
     try:
-        return await hash_files(call.processes, call.workspace, call.leave_container(patterns).splitlines())
+        return await hash_files(call.processes, call.workspace, call.trace, call.leave_container(patterns).splitlines())
     except ExpressionError as error:
         raise ActionFailed(str(error)) from None

@@ -2,11 +2,13 @@
 
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 from coterie.runner.built_in.action import ActionFailed
 from coterie.runner.built_in.helper_process import call_helper
+from coterie.runner.jobs.job_trace import JobTrace
 from coterie.sandbox.isolation.job_processes import JobProcesses, LimitExceeded
 from coterie.sandbox.output_reader import OutputListener
 from coterie.sandbox.workspace import Workspace
@@ -33,8 +35,8 @@ class FileHashes:
     expression is evaluated again. This is safe because evaluation has no side effects.
     """
 
-    def __init__(self, processes: JobProcesses, workspace: Workspace) -> None:
-        self._processes, self._workspace = processes, workspace
+    def __init__(self, processes: JobProcesses, workspace: Workspace, trace: JobTrace) -> None:
+        self._hash_files = partial(hash_files, processes, workspace, trace)
         self._cache: dict[tuple[str, ...], str] = {}
 
     def get_hash(self, *patterns: Json) -> str:
@@ -54,11 +56,11 @@ class FileHashes:
             try:
                 return read()
             except NotHashed as missing:
-                self._cache[missing.patterns] = await hash_files(self._processes, self._workspace, missing.patterns)
+                self._cache[missing.patterns] = await self._hash_files(missing.patterns)
         raise ExpressionError("evaluation", f"more than {HASHES_MAX} calls of hashFiles in one step")
 
 
-async def hash_files(processes: JobProcesses, workspace: Workspace, patterns: Sequence[str]) -> str:
+async def hash_files(processes: JobProcesses, workspace: Workspace, trace: JobTrace, patterns: Sequence[str]) -> str:
     """Return the hex digest of the matching files in the workspace, or "" if none match. Raise ExpressionError."""
     request: dict[str, Json] = {
         "workspace": str(workspace.job_source),
@@ -72,4 +74,6 @@ async def hash_files(processes: JobProcesses, workspace: Workspace, patterns: Se
         raise ExpressionError("evaluation", f"hashFiles: {error}") from None
     if not isinstance(digest := response.get("digest"), str) or not _DIGEST.fullmatch(digest):
         raise ExpressionError("evaluation", "hashFiles: the job helper process sent an invalid response")
+    if response.get("has_git_files"):
+        trace.record_commit()
     return digest

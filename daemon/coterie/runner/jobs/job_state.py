@@ -88,7 +88,7 @@ class JobRuntimeState:
         self.masker = config.masker
         self.matchers = ProblemMatchers()
         self.budget = ValueBudget()
-        self.hashes = FileHashes(resources.processes, config.workspace)
+        self.hashes = FileHashes(resources.processes, config.workspace, config.trace)
         self.readable_root = config.workspace.root.resolve() if resources.is_strict else FILE_SYSTEM_ROOT
         """The directory in which the runner may look at the files that steps name."""
         self.contexts = build_base_contexts(config, job)

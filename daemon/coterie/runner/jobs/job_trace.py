@@ -85,8 +85,10 @@ class JobTrace:
 
     def record_expression(self, expression: Expression) -> None:
         self.paths.update(find_expression_paths(expression))
-        if "hashfiles" in expression.source.lower():  # it can read .git
-            self.paths |= find_program_paths(expression.source)
+
+    def record_commit(self) -> None:
+        """Record that the job can have seen which commit and ref it runs for."""
+        self.paths |= {"github.sha", "github.ref"}
 
     def record_program(self, texts: Iterable[str]) -> None:
         """Record the start of a script, or of an action with these inputs."""
@@ -115,7 +117,7 @@ class JobTrace:
         if not is_own or given.get("ref") not in (None, github["sha"]):
             self.block("it checked out another ref or repository")
         if "ref" in given or not step_id.startswith("__"):  # expressions can read the outputs `commit` and `ref`
-            self.paths |= {"github.sha", "github.ref"}
+            self.record_commit()
 
     def record_own_commit(self, template: str, submission: Submission) -> None:
         """Record the result of `find_own_commit` for a step that starts."""
