@@ -110,7 +110,7 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
 
 def hide_owners_data(confinement: Confinement, strict: StrictSettings) -> Confinement:
     """Hide the owner's data inside the directories that the sandbox shows. Call this before each job."""
-    data = (*strict.hidden, *list_toolchain_data(get_user_homes()), *_list_paths_beside_python())
+    data = map(str, (*strict.hidden, *list_toolchain_data(get_user_homes()), *_list_paths_beside_python()))
     paths = set(map(os.path.realpath, data)) - set(map(os.path.realpath, strict.shown))
     exposed = {path for path in paths if os.path.exists(path) and is_below(path, (*PROGRAM_DIRS, *confinement.shown))}
     directories = set(filter(os.path.isdir, exposed))
