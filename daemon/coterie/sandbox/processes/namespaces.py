@@ -341,6 +341,7 @@ def _populate_dev(shared_memory: str) -> None:
         os.symlink(target, f"/dev/{name}")
     os.mkdir("/dev/pts")
     mount("devpts", "/dev/pts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=620")
+    os.mkdir("/dev/mqueue")  # Podman binds it into a container that has `--ipc host`
     os.mkdir("/dev/shm")
     _mount_tmpfs("/dev/shm", shared_memory)
 

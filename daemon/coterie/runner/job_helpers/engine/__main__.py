@@ -60,8 +60,15 @@ insecure = true
 _JOB_ADDRESS: Final = "10.0.2.2"
 """The address at which slirp4netns lets containers reach the job's localhost."""
 _CONTAINER_HOOK: Final = f"""
-import json, sys
+import json, resource, sys
 container = json.load(sys.stdin)
+process = container["process"]
+for limit in process.get("rlimits", ()):
+    if hasattr(resource, limit["type"]) and (highest := resource.getrlimit(getattr(resource, limit["type"]))[1]) >= 0:
+        limit.update(soft=min(limit["soft"], highest), hard=min(limit["hard"], highest))
+if "oomScoreAdj" in process:
+    with open("/proc/self/oom_score_adj") as score:
+        process["oomScoreAdj"] = max(process["oomScoreAdj"], int(score.read()))
 has_own_network = any(namespace["type"] == "network" for namespace in container["linux"]["namespaces"])
 for mount in container["mounts"]:
     if mount.get("type") == "sysfs":
@@ -78,7 +85,8 @@ json.dump(container, sys.stdout)
 """Adapts a container before it is created.
 
 A privileged container asks for a writable /sys, and would not start because the job's is read-only. Podman 4.3 writes
-the `host-gateway` of `--add-host` to /etc/hosts in place of an address.
+the `host-gateway` of `--add-host` to /etc/hosts in place of an address. A container that asks for higher limits or a
+lower OOM score than the job has would not start either, so it gets the job's.
 """
 
 
