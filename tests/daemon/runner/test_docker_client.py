@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.containers.docker_client import find_daemon_variables
+from support.image_registry import serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run
 
 pytestmark = NEEDS_JOB_ENGINE
@@ -115,3 +116,33 @@ async def test_commands_that_podman_lacks_work_as_with_docker(tmp_path: Path, do
     ports = {"80/tcp -> 0.0.0.0:8125", "81/tcp -> 127.0.0.1:8126", "0.0.0.0:8125", "not published: 1"}
     assert ports <= set(harness.log.lines), harness.log.text
     assert "another daemon: 1" in harness.log.lines
+
+
+async def test_all_tags_of_a_repository_are_pushed(tmp_path: Path, docker_dir: Path) -> None:
+    with serve_registry(tmp_path / "registry") as registry:
+        image = f"{registry.address}/app"
+        steps = f"""
+- run: |
+    docker build -t {image} -t {image}:1 -t {image}-other:2 -t {image}-private:3 .
+    docker push --all-tags {image}
+    docker image push {image}-other -q -a
+    docker push -a {image}-absent || echo "absent: $?"
+"""
+        harness = make_harness(tmp_path / "runner")
+        result = await run(harness, steps, files={"Dockerfile": "FROM scratch\nCOPY . /"})
+    assert result.status == "success", harness.log.text
+    assert {tag.name for tag in registry.directory.glob("**/_manifests/tags/*")} == {"latest", "1", "2"}
+    assert "absent: 1" in harness.log.lines
+
+
+@pytest.mark.parametrize(
+    "options", ["--ipc=host", "--ulimit memlock=-1:-1 --ulimit nofile=1073741816 --oom-score-adj -500"]
+)
+async def test_containers_start_with_options_that_assume_a_whole_machine(
+    tmp_path: Path, docker_dir: Path, options: str
+) -> None:
+    with serve_registry(tmp_path / "registry") as registry:
+        image, harness = registry.push("app"), make_harness(tmp_path / "runner")
+        job = f"services: {{app: {{image: '{image}', command: sleep 60, options: {options}}}}}"
+        result = await run(harness, f"- run: docker run --rm {options} {image} true", job)
+    assert result.status == "success", harness.log.text

@@ -63,7 +63,7 @@ original=$(set -f; IFS=:; for directory in $PATH; do
 done)
 """
 _DOCKER_SCRIPT: Final = """
-case "$1 $2" in "image build" | "builder build" | "image load" | "container port") shift ;; esac
+case "$1 $2" in "image build" | "builder build" | "image load" | "image push" | "container port") shift ;; esac
 if [ "$1" = build ] && [ -z "$DOCKER_HOST$DOCKER_CONTEXT" ] &&
     ! grep -qs '"currentContext"' "${DOCKER_CONFIG:-$HOME/.docker}/config.json"; then
     unset LD_LIBRARY_PATH
@@ -78,12 +78,38 @@ elif [ "$1" = load ]; then
         gzip -dcf -- "${input:--}" | "$original" "$@" --input=
         exit
     fi
+elif [ "$1" = push ]; then
+    all= quiet= name= has_other=
+    shift
+    for word; do
+        case $word in
+            -a | --all-tags | --all-tags=true) all=1 ;;
+            -q | --quiet) quiet=-q ;;
+            -aq | -qa) all=1 quiet=-q ;;
+            --disable-content-trust*) ;;
+            -*) has_other=1 ;;
+            *) has_other=$has_other$name name=${word#docker.io/} ;;
+        esac
+    done
+    if [ -n "$all" ] && [ -z "$has_other" ]; then
+        images=$("$original" images --format '{{.Repository}}:{{.Tag}}') || exit
+        has_pushed=
+        for image in $(echo "$images" | sort -u); do
+            repository=${image%%:*}
+            [ "${repository#docker.io/}" = "$name" ] && [ "${image##*:}" != "<none>" ] || continue
+            "$original" push $quiet "$image" || exit
+            has_pushed=1
+        done
+        [ -z "$has_pushed" ] || exit 0
+    fi
+    set -- push "$@"
 elif [ "$1" = port ]; then
     %s
 fi
 """
 """Gives `docker build` the options of Buildx unless a step has selected another daemon, decompresses the input of
-`docker load`, which Podman 4.3 fails to do, and corrects `docker port`."""
+`docker load`, which Podman 4.3 fails to do, pushes each tag for `--all-tags`, where Podman would push only `latest`,
+and corrects `docker port`."""
 
 
 def find_daemon_variables() -> dict[str, str]:
