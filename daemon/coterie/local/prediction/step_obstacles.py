@@ -54,6 +54,11 @@ _SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
 _KERNEL_PROGRAMS: Final = ("losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
 _KERNEL_SETTING: Final = re.compile(r"(?:fs|kernel|vm)\.[\w.]+=")
 _START_COMMANDS: Final = ("start", "restart", "--now")
+_REFUSING_ROOT: Final = ("initdb", "pg_ctl", "pg_upgrade", "postgres", "elasticsearch", "opensearch", "makepkg")
+_TEST_RUNNERS: Final = frozenset({"pytest", "tox", "nox"})
+_REQUIREMENT_FILES: Final = ("pyproject.toml", "setup.py", "setup.cfg", "tox.ini", "requirements-dev.txt")
+_SERVER_FIXTURE: Final = re.compile(r"pytest-(?:postgresql|pgsql|elasticsearch)|testing\.postgresql")
+"""Test libraries that start one of the servers that refuse to run as root."""
 
 
 class StepInspector:
@@ -62,6 +67,7 @@ class StepInspector:
     def __init__(self, machine: Machine, root: Path, *, in_container: bool) -> None:
         self._machine, self._files, self._in_container = machine, RepositoryFiles(root), in_container
         self._installed: set[str] = set()
+        self._tested_dirs: set[str] = set()
         self._may_have_any_program = False
 
     def inspect(self, step: ReachableStep) -> Iterator[Obstacle]:
@@ -89,6 +95,7 @@ class StepInspector:
             yield from self._inspect_program(call.program, is_shell)
             yield from self._inspect_service(call)
             yield from self._inspect_privileges(call)
+            yield from self._inspect_user(call)
 
     def _inspect_program(self, name: str, is_shell: bool = False) -> Iterator[Obstacle]:
         is_known = name in PACKAGES or name in DOWNLOAD_PAGES or name == "docker-compose"
@@ -160,6 +167,21 @@ class StepInspector:
             yield Obstacle("sandbox", f"sudo cannot switch to the user {call.user}", fix)
         elif any(map(_SYSTEM_PATH.search, call.arguments)) and machine.root_remedy:
             yield Obstacle("sandbox", "sudo cannot change system files", machine.root_remedy, is_conditional=True)
+
+    def _inspect_user(self, call: ProgramCall) -> Iterator[Obstacle]:
+        """Steps have Coterie's user, whereas GitHub's have an ordinary one."""
+        if call.user or not self._machine.runs_as_root or {"--version", "-V", "--help"} & set(call.arguments):
+            return
+        name, fix = os.path.basename(call.program), "run Coterie as an ordinary user, or as the system service"
+        runs_tests = _TEST_RUNNERS & {name, *call.arguments} and "install" not in call.arguments
+        if name in _REFUSING_ROOT:
+            yield Obstacle("sandbox", f"{name} refuses to run as root", fix)
+        elif runs_tests and call.directory not in self._tested_dirs:
+            self._tested_dirs.add(call.directory)
+            requirements = "\n".join(self._files.read(call.directory, file) for file in _REQUIREMENT_FILES)
+            if fixture := _SERVER_FIXTURE.search(requirements):
+                problem = f"the server that {fixture[0]} starts refuses to run as root"
+                yield Obstacle("sandbox", problem, fix, is_conditional=True)
 
     def _inspect_apt(self, call: ProgramCall) -> Iterator[Obstacle]:
         command, *packages = strip_apt_options(list(call.arguments)) or [""]
