@@ -153,3 +153,19 @@ async def test_locale_and_time_zone_default_to_those_of_github(tmp_path: Path) -
     steps = "- run: date -d @0 '+%H %Z'; echo $LANG$LC_ALL\n- run: date -d @0 '+%H %Z'\n  env: {TZ: Asia/Tokyo}"
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
     assert {"00 UTC", "C.UTF-8", "09 JST"} <= set(harness.log.lines)
+
+
+def test_apt_becomes_root_even_if_the_user_seems_to_own_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A job owns the files that it has upgraded, and all of root's files seem to belong to `nobody`."""
+    user, calls = os.geteuid() or NOBODY, list[str]()
+    (tmp_path / "apt-get").touch()
+    os.chown(tmp_path / "apt-get", user, -1)
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    monkeypatch.setenv("DEBIAN_FRONTEND", "noninteractive")
+    monkeypatch.setattr(as_root, "_BIN_DIR", str(tmp_path))
+    monkeypatch.setattr(as_root, "_APT_INDEX_TRIGGERS", ())
+    monkeypatch.setattr(as_root, "may_change_machine", lambda: True)
+    for name in ("_capture_output", "become_root", "_exec", "_run"):
+        monkeypatch.setattr(as_root, name, lambda *_, name=name: calls.append(name) or "")
+    as_root._run_apt("apt-get", ["install", "curl"])
+    assert calls == ["_capture_output", "become_root", "_run"]

@@ -32,6 +32,8 @@ _ROOT_NAMESPACE = "/dev/coterie-root"
 """The user namespace with subordinate IDs, if there is one: see `coterie.sandbox.processes.users`."""
 _OWNERSHIP_COMMANDS = ("chown", "chgrp")
 """Commands whose arguments may name users that are not mapped in the root namespace."""
+_OVERFLOW_ID = 65534
+"""The ID of `nobody`, and the apparent owner of every file whose real owner is not mapped in the namespace."""
 _BIN_DIR = "/usr/bin"
 _INIT_DIR = "/etc/init.d"
 _SUPPORTED_LOCALES = "/usr/share/i18n/SUPPORTED"
@@ -176,7 +178,7 @@ def _run_apt(name: str, arguments: list[str]) -> int:
         return _emulate_apt(name, arguments)
     os.environ.setdefault("DEBIAN_FRONTEND", "noninteractive")
     command = [f"{_BIN_DIR}/{name}", *_APT_DEFAULT_OPTIONS, *arguments]
-    if os.stat(command[0]).st_uid == os.geteuid():
+    if os.stat(command[0]).st_uid == os.geteuid() == 0:
         _exec(command)  # this is the real owner of the system files, not just root in a namespace
     for package in parse_replaced_packages(_capture_output(f"{_BIN_DIR}/apt-get", "--simulate", *arguments)):
         _take_ownership(_capture_output("dpkg-query", "--listfiles", package).splitlines())
@@ -226,9 +228,10 @@ def parse_replaced_packages(simulation: str) -> list[str]:
 
 def _take_ownership(files: list[str]) -> None:
     """Replace files with copies that the job's user owns, because dpkg cannot replace another user's files."""
+    user = os.geteuid()
     for path in files:
         is_link = os.path.islink(path)
-        if (is_link or os.path.isfile(path)) and os.lstat(path).st_uid != os.geteuid():
+        if (is_link or os.path.isfile(path)) and (os.lstat(path).st_uid != user or user == _OVERFLOW_ID):
             shutil.copy2(path, copy := f"{path}.of-the-job", follow_symlinks=False)
             os.replace(copy, path)
 
