@@ -330,3 +330,17 @@ def test_a_file_cannot_multiply_the_work(predict: Predict, tmp_path: Path, name:
 )
 def test_a_use_of_the_check_run_id_is_reported(predict: Predict, steps: str, is_reported: bool) -> None:
     assert predict(steps) == ["job.check_run_id is empty"] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("/usr/lib/postgresql/16/bin/initdb data", ["initdb refuses to run as root"]),
+        ("uv run pytest", ["the server that pytest-postgresql starts refuses to run as root?"]),
+        ("pg_ctl --version; uv tool install tox; cd web; pytest", []),
+    ],
+)
+def test_programs_that_refuse_root(predict: Predict, tmp_path: Path, script: str, expected: list[str]) -> None:
+    (tmp_path / "tox.ini").write_text("[testenv]\ndeps = pytest-postgresql")
+    assert predict(run(script), runs_as_root=True) == expected
+    assert predict(run(script), runs_as_root=False) == []
