@@ -1,10 +1,11 @@
 """Simulates a coterie in one process: creates it, injects faults and user actions, and waits until it settles."""
 
 import logging  # noqa: TID251
-from collections.abc import Callable, Coroutine, Sequence
+import sys
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import Any, Final, assert_never, cast
+from typing import Any, Final, NoReturn, assert_never, cast
 
 import structlog
 import trio
@@ -191,9 +192,9 @@ class Swarm:
         """Run `scene` alongside the machines, in virtual time and with deterministic scheduling."""
         setattr(trio_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)  # noqa: B010 - trio declares it Final
         trio_run._r.seed(self.settings.seed)
-        quiet = structlog.make_filtering_bound_logger(logging.CRITICAL)
+        quiet = structlog.make_filtering_bound_logger(logging.ERROR)
         before = structlog.get_config()
-        structlog.configure(wrapper_class=quiet, cache_logger_on_first_use=False)
+        structlog.configure(wrapper_class=quiet, processors=[_raise_logged_exception], cache_logger_on_first_use=False)
         try:
             with cache_decoding():
                 trio.run(self._live, scene, clock=trio.testing.MockClock(autojump_threshold=0))
@@ -356,6 +357,12 @@ def describe_pending_work(machine: Machine) -> str | None:
     }
     names = [f"{count} {name}" for name, count in leftovers.items() if count]
     return f"left over: {', '.join(names)}" if names else None
+
+
+def _raise_logged_exception(_logger: object, _method: str, entry: Mapping[str, object]) -> NoReturn:
+    """Fail the simulation for a bug that the daemon would log and survive."""
+    error = sys.exception()
+    raise error if error and entry.get("exc_info") else structlog.DropEvent
 
 
 def innermost(error: BaseException) -> BaseException:

@@ -93,7 +93,8 @@ class _MirrorRepository(GitRepository):
     mirror: Mirror
 
     async def run_git(self, *arguments: str, stdin: str = "", environ: Mapping[str, str] | None = None) -> str:
-        if "--format=%s" in arguments:  # a run's title affects no guarantee, so it is not simulated
+        # A run's title and the tree of its head affect no guarantee, so they are not simulated.
+        if "--format=%s" in arguments or arguments[-1].endswith("^{tree}"):
             return ""
         await trio.sleep(self.mirror.command_s)
         try:
