@@ -12,6 +12,7 @@ from coterie_protocols.clock.decision_encoding import (
 from coterie_protocols.clock.ops import (
     ARTIFACTS_MAX,
     ATTEMPT_MAX,
+    CACHE_VERSION_CHARS_MAX,
     CACHES_MAX,
     ENTRY_PREFIX_BYTES,
     HORIZON_AUTHORS_MAX,
@@ -299,7 +300,7 @@ def _parse_cache(value: object) -> Cache:
     fields = Fields(value, "cache")
     return Cache(
         key=fields.text("key", 512),
-        version=fields.text("version", 64),
+        version=fields.text("version", CACHE_VERSION_CHARS_MAX),
         scope=fields.text("scope"),
         blob=blob_cid_from_text_untrusted(fields.raw("blob")),
         size_bytes=fields.integer("size", 0, MS_MAX),

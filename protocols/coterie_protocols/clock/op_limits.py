@@ -65,7 +65,8 @@ def truncate_reason(reason: str) -> str:
 
 
 def _replace_with_failure(op: Done, error: str) -> Done:
-    return replace(
+    """The job has chosen the names of its artifacts and caches, so those can be invalid or too large as well."""
+    failure = replace(
         op,
         status="failure",
         outputs={},
@@ -74,6 +75,7 @@ def _replace_with_failure(op: Done, error: str) -> Done:
         reason=truncate_reason(f"cannot record the result: {error}"),
         jobs=(),
     )
+    return replace(failure, artifacts=(), caches=()) if find_op_error(failure) else failure
 
 
 def batch_ops(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:

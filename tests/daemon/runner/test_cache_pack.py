@@ -27,6 +27,7 @@ class JobSequence:
         self.blobs = RunnerHarness(directory).blobs
         self.published: tuple[Cache, ...] = ()
         self.count = 0
+        self.version = "v"
 
     def begin(self, *scopes: str) -> None:
         self.count += 1
@@ -44,7 +45,7 @@ class JobSequence:
 
     async def save(self, key: str, size: int = 0) -> None:
         """Save a cache that contains its own key followed by `size` zero bytes."""
-        request = {"key": key, "version": "v"}
+        request = {"key": key, "version": self.version}
         url = (await self.service.create_cache_entry(request))["signed_upload_url"]
 
         async def body() -> AsyncGenerator[bytes]:
@@ -58,7 +59,7 @@ class JobSequence:
 
     async def find(self, key: str) -> str | None:
         """Return the content of the cache that matches a key or key prefix."""
-        response = await self.service.get_cache_entry_download_url({"key": key, "version": "v"})
+        response = await self.service.get_cache_entry_download_url({"key": key, "version": self.version})
         if not response["ok"]:
             return None
         path = response["signed_download_url"].partition("?")[0][len("http://x") :]
@@ -165,3 +166,16 @@ async def test_rejects_a_malformed_pack(tmp_path: Path, index: str | None) -> No
     jobs.published = (Cache("p", VERSION, MAIN, jobs.blobs.put(file.read_bytes()), 9),)
     jobs.begin()
     assert await jobs.find("k") is None
+
+
+async def test_a_long_version_is_recordable_and_restorable(tmp_path: Path) -> None:
+    jobs = JobSequence(tmp_path)
+    jobs.version = "v" * 512
+    jobs.begin()
+    await jobs.save("key")
+    await jobs.end()
+    assert [len(cache.version) for cache in jobs.published] == [64]
+    jobs.begin()
+    assert await jobs.find("key") == "key"
+    jobs.version = "v" * 511
+    assert await jobs.find("key") is None

@@ -6,13 +6,14 @@ import pytest
 
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, find_op_error, fit_to_limits
-from coterie_protocols.clock.ops import NEEDS_MAX, TASKS_MAX, Claim, Done, Genesis, JobReport, Op
-from coterie_protocols.encoding import encode
+from coterie_protocols.clock.ops import NEEDS_MAX, TASKS_MAX, Artifact, Cache, Claim, Done, Genesis, JobReport, Op
+from coterie_protocols.encoding import blob_cid_from_digest, encode
 from protocols.builders import EventBuilder, cancel, claim, done, release, run_of, submit
 
 pen = EventBuilder()
 held = pen.write(1, submit())
 RUN = run_of(held)
+BLOB = blob_cid_from_digest(bytes(32))
 
 
 @pytest.mark.parametrize(
@@ -45,3 +46,21 @@ def test_oversized_result_does_not_look_like_a_skipped_run() -> None:
     trimmed = fit_to_limits(replace(done(RUN, held), jobs=jobs))
     assert isinstance(trimmed, Done)
     assert {job.status for job in trimmed.jobs} == {"success", "skipped"}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"artifacts": (Artifact("a\ud800", BLOB, 1),)},
+        {"artifacts": tuple(Artifact(f"{number}{'語' * 250}", BLOB, 1) for number in range(100))},
+        {"caches": (Cache("key", "v" * 65, "scope", BLOB, 1),)},
+    ],
+)
+def test_no_artifact_or_cache_makes_a_result_invalid(files: dict) -> None:
+    fitted = fit_to_limits(replace(done(RUN, held), **files))
+    assert (fitted.status, find_op_error(fitted)) == ("failure", "")
+
+
+def test_a_result_with_invalid_outputs_keeps_its_artifacts() -> None:
+    op = replace(done(RUN, held), outputs={"a": "\ud800"}, artifacts=(Artifact("a", BLOB, 1),))
+    assert fit_to_limits(op).artifacts == op.artifacts

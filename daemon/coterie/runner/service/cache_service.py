@@ -4,6 +4,7 @@ Source: actions/toolkit, packages/cache/src/generated/results/api/v1/cache.ts, s
 src/internal/cacheHttpClient.ts.
 """
 
+import hashlib
 import os
 import re
 import secrets
@@ -22,7 +23,7 @@ from coterie.runner.service.cache_pack import PACKS_MAX, SMALL_BYTES_MAX, VERSIO
 from coterie.runner.service.http import FilePart, HttpRequest, Response, ToolkitHttpError, build_json_response
 from coterie.runner.service.storage import URLS_MAX, ServedDownload, Storage
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.clock.ops import Cache
+from coterie_protocols.clock.ops import CACHE_VERSION_CHARS_MAX, Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -190,7 +191,7 @@ class CacheService:
         if len(keys) > KEYS_MAX:
             raise ToolkitHttpError(400, "invalid_argument", f"Keys are limited to a maximum of {KEYS_MAX}.")
         _check_lengths(*keys, version)
-        caches = tuple(self._store.list_caches())
+        version, caches = _shorten_version(version), tuple(self._store.list_caches())
         match = await self._find_first_match(keys, version, caches)
         if match is not None and match[0].key == keys[0]:
             return match
@@ -233,12 +234,19 @@ class CacheService:
 
     def _build_cache(self, key: _Key) -> Cache:
         """Build the metadata of a new cache. Its blob is filled in later."""
-        return Cache(key[0], key[1], self._scopes[0], Cid(""), 0)
+        return Cache(key[0], _shorten_version(key[1]), self._scopes[0], Cid(""), 0)
 
 
 def _check_lengths(*texts: str) -> None:
     if any(len(text) > KEY_CHARS_MAX for text in texts):
         raise ToolkitHttpError(400, "invalid_argument", f"keys and versions are limited to {KEY_CHARS_MAX} characters")
+
+
+def _shorten_version(version: str) -> str:
+    """Return a version that an event can hold."""
+    if len(version) <= CACHE_VERSION_CHARS_MAX:
+        return version
+    return hashlib.sha256(version.encode(errors="surrogatepass")).hexdigest()
 
 
 def _parse_key(request: dict[str, Any]) -> _Key:
