@@ -6,6 +6,7 @@ from coterie.forge.repositories import pushes
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch
 from coterie.forge.repositories.git import GitReadError, GitRepository, open_repository
 from coterie.forge.repositories.merges import merge_pull_request
+from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushes import NULL_SHA, Push, Refs, iter_changed_refs, read_push, read_refs
 from coterie.source.git import git_command
 from support.git_repository import WorkTree
@@ -37,6 +38,23 @@ async def test_a_branch_cannot_pose_as_the_merge_commit_of_a_pull_request(work: 
     assert await merge_pull_request(repository, 1, base, head) not in (None, false_merge)
     work.git("update-ref", "refs/pull/1/merge", false_merge)
     assert await merge_pull_request(repository, 1, base, head) == false_merge
+
+
+@pytest.mark.parametrize("time", ["0" * 140_000 + "1", "9" * 30, "never"], ids=["long", "large", "text"])
+async def test_a_head_with_an_invalid_date_is_merged(work: WorkTree, tmp_path: Path, time: str) -> None:
+    base, tree = work.git("rev-parse", "HEAD", "HEAD^{tree}").split()
+    commit = tmp_path / "commit"
+    commit.write_text(f"tree {tree}\nparent {base}\nauthor a <a@b> 1 +0000\ncommitter a <a@b> {time} +0000\n\nx\n")
+    head = work.git("hash-object", "-t", "commit", "-w", "--literally", str(commit)).strip()
+    assert await merge_pull_request(await open_repository(work.directory), 1, base, head)
+
+
+@pytest.mark.parametrize("argument", ["x" * 3_000_000, "\0"], ids=["long", "nul"])
+async def test_an_unexpected_error_in_a_sync_stops_no_poller(work: WorkTree, argument: str) -> None:
+    repository, progress = await open_repository(work.directory), Progress()
+    with progress.isolate():
+        await repository.run_git("log", argument)
+    assert len(progress.errors) == 1
 
 
 async def test_a_push_lists_its_commits_and_changed_paths(work: WorkTree) -> None:

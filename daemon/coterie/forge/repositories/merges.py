@@ -1,10 +1,13 @@
 """The merge commit that the runs of a pull request check out."""
 
+import re
 from typing import Final
 
 from coterie.forge.repositories.git import GitReadError, GitRepository
 
 _IDENTITY: Final = {"NAME": "Coterie", "EMAIL": "coterie@localhost"}
+_TIME: Final = re.compile(r"[0-9]{1,18}")
+"""The commit times that Git accepts. The author of a commit can put any number of digits there, or none."""
 
 
 async def merge_pull_request(git: GitRepository, number: int, base: str, head: str) -> str | None:
@@ -32,8 +35,8 @@ async def merge_pull_request(git: GitRepository, number: int, base: str, head: s
     is_clean, tree, *_ = output.split("\0")
     if is_clean != "1":
         return None
-    time = await git.query_line("log", "--max-count=1", "--format=%ct", head, "--")
-    identity = {**_IDENTITY, "DATE": f"@{time} +0000"}
+    time = await git.query_line("log", "--max-count=1", "--format=%ct", head, "--") or ""
+    identity = {**_IDENTITY, "DATE": f"@{time if _TIME.fullmatch(time) else 0} +0000"}
     environ = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in identity.items()}
     message = f"Merge {head} into {base}"
     return (await git.run_git("commit-tree", "-p", base, "-p", head, "-m", message, tree, environ=environ)).strip()

@@ -4,8 +4,14 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+import structlog
+
+from coterie.peer.running_tasks import INTERNAL_ERROR_MESSAGE
+from coterie.system.exception_groups import find_user_error, unwrap_single
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
@@ -29,3 +35,7 @@ class Progress:
             self.errors.append(error)
         except (LookupError, TypeError, ValueError) as error:
             self.errors.append(UserError(f"unexpected response from the forge: {error!r}", "check the forge's version"))
+        except Exception as error:  # anyone can open a pull request, and it would stop each poller in turn
+            log.exception("a sync failed with an internal error")
+            message = INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(error)).__name__)
+            self.errors.append(find_user_error(error) or UserError(message))
