@@ -20,6 +20,7 @@ from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.relay.circuit_v2.pb import circuit_pb2, dcutr_pb2
 from libp2p.utils import encode_varint_prefixed
+from structlog.testing import capture_logs
 
 from contracts.hostile_peer import HostilePeer, open_hostile_peer, write_raw_frames
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
@@ -184,6 +185,14 @@ async def send_random_muxer_frames(rng: random.Random, hostile: HostilePeer, vic
             header = struct.pack("!BBHII", rng.choice((0, 0, 0, 1)), kind, flags, stream, length)
             await write_raw_frames(connection, header + bytes(min(length, 100) if kind == 0 else 0))
     get_transport(connection.muxed_conn).abort()
+
+
+@pytest.fixture(autouse=True)
+def reject_internal_errors():
+    """The daemon survives a bug in a stream handler, so only its log reveals one."""
+    with capture_logs() as logs:
+        yield
+    assert not [entry for entry in logs if entry["log_level"] == "error"]
 
 
 @pytest.mark.libp2p

@@ -129,7 +129,7 @@ async def await_blob(blobs: Blobs, cid: Cid, downloading: Container[Cid]) -> Asy
 
 @contextmanager
 def _translate_read_errors(subject: str) -> Generator[None]:
-    """Fail only the request if its file is missing or unreadable. Any error but BadMessage would stop the daemon."""
+    """Raise BadMessage if a file is missing or unreadable. Any other error would be logged as a bug."""
     try:
         yield
     except (NotFound, KeyError, FileNotFoundError):

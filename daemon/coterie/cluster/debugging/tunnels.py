@@ -78,10 +78,7 @@ class ShellTunnels:
             await channel.send(Refused(error.message, error.hint))
             return
         await channel.send(EndOfData())
-        try:
-            await self.paused_jobs.serve(member, pause, stream)
-        except Exception:  # a bug that one session triggers must not stop the network
-            log.exception("a shell session failed", peer=member)
+        await self.paused_jobs.serve(member, pause, stream)
 
 
 async def _request_pause(stream: trio.abc.Stream, pause: str) -> None:

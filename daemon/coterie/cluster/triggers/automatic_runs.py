@@ -124,6 +124,8 @@ class TriggerLauncher:
             run = await self.submitter.submit(submit)
         except (UserError, BadMessage) as error:
             log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
+        except Exception:  # another member's plan or registration must not stop each member that evaluates it
+            log.exception("registered workflow not started", workflow=workflow, occasion=trigger_key)
         else:
             log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
 

@@ -154,5 +154,8 @@ class StreamDispatcher:
             log.debug("invalid message", fault=fault, peer=link.peer, reason=str(error))
             self._connections.record_fault(link, fault)
             await reset_stream(stream)
+        except Exception:  # a bug that one peer's request triggers must not stop the daemon
+            log.exception("a stream handler failed with an internal error", peer=link.peer)
+            await reset_stream(stream)
         finally:
             done.set()
