@@ -233,7 +233,7 @@ class RunningTasks:
             if task.claim not in self.steps:  # the run may have been cancelled while the blobs were fetched
                 self.forward_cancellations(task.run, runner)
             self._preparing.discard(task.claim)
-            self.steps[task.claim] = step
+            self.steps[task.claim] = step.encode(errors="replace").decode()  # `fromJSON` can yield a lone surrogate
             self.changes.notify(task.run)
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:

@@ -65,6 +65,20 @@ async def test_steps_are_shown_while_they_run(autojump_clock: MockClock, harness
         assert not harness.peer.steps
 
 
+async def test_a_running_step_has_a_valid_unicode_name(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    shown = []
+
+    async def work(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
+        report("a\ud800")
+        shown.extend(harness.peer.steps.values())
+        return TaskResult("success")
+
+    harness.runner.work = work
+    async with harness.start():
+        await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness)))
+    assert shown == ["a?"]
+
+
 async def test_internal_error_fails_the_task_and_is_logged(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async def crash(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
         raise ZeroDivisionError("in the runner")
