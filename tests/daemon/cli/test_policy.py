@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.admin.doctor_checks import check_policy
-from coterie.cluster.audit_log import JobAuditLog, ServedJob
+from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
 from coterie.settings.policy_setting import PolicyConfig
 from support.cli_runner import Cli, open_cli, run_command
 from support.fake_daemon import OTHER, PEER, FakeDaemon, serve_fake_daemon
@@ -123,6 +123,12 @@ def test_log_shows_submitters_and_the_start_of_the_audit_log(cli: Cli) -> None:
     assert cli("policy", "log", "--json").json()["jobs"][0]["secrets"] == ["TOKEN"]
     assert cli("policy", "log", "--since", "2026-12-01").err == "no jobs have run on this machine\n"
     assert cli("policy", "log", "--since", "soon").code == 2
+
+
+def test_log_escapes_what_a_terminal_would_hide(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    shell = ShellAccess(JOB.at, JOB.run, "test", PEER, "command: sh -c 'ls \x1b];env;\x07\nid'")
+    monkeypatch.setattr(JobAuditLog, "list_shells", lambda *_: (shell,))
+    assert r"'ls \u001b];env;\u0007\nid'" in cli("policy", "log").lines[-1]
 
 
 def test_check_accepts_a_member_name_or_id(cli: Cli, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import WorkflowPath, config_option, daemon_options, get_client, json_option
 from coterie.cli.render.formatting import map_peer_names, shorten_peer_id, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
-from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.render.terminal_text import quote_exactly, sanitize_document
 
 EXIT_DENIED: Final = 1
 
@@ -90,11 +90,11 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
     included. A second table lists the shells, commands and retries in paused jobs.
     """
     client = get_client(socket)
-    document = client.served_jobs(since or "")
+    audit_log = client.served_jobs(since or "")
     if as_json:
-        print_json(document)
+        print_json(audit_log)
         return
-    names, audit_log = sanitize_document(map_peer_names(client.members())), sanitize_document(document)
+    names = sanitize_document(map_peer_names(client.members()))
     if audit_log["jobs"]:
         rows = [
             [
@@ -107,7 +107,7 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
             ]
             for job in audit_log["jobs"]
         ]
-        print_table(["started", "submitter", "repository", "job", "run", "secrets"], rows)
+        _print_records(["started", "submitter", "repository", "job", "run", "secrets"], rows)
     else:
         print_message("no jobs have run on this machine")
     if shells := audit_log.get("shells"):
@@ -122,11 +122,15 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
             for shell in shells
         ]
         print_text("")
-        print_table(["attached", "member", "job", "run", "action"], rows)
+        _print_records(["attached", "member", "job", "run", "action"], rows)
     if (since or "") < audit_log["kept_since"]:
         print_message(
             f"the audit log starts at {_format_local_time(audit_log['kept_since'])}; earlier jobs are not recorded"
         )
+
+
+def _print_records(headings: list[str], rows: list[list[str]]) -> None:
+    print_table(headings, [[cell and quote_exactly(cell) for cell in row] for row in rows])
 
 
 def _format_local_time(timestamp: str) -> str:

@@ -1,11 +1,10 @@
 """The context of a run from its summary: its source, who requested it with which inputs, and what broke its branch."""
 
-import json
 from collections.abc import Iterator
 from typing import Final
 
 from coterie.cli.render.formatting import format_count, shorten_run_id
-from coterie.cli.render.terminal_text import flatten_line
+from coterie.cli.render.terminal_text import flatten_line, quote_exactly
 from coterie.formats.documents import RunDocument, RunRowDocument
 
 CONTEXT_KEYS: Final = ("requested_by", "inputs", "commit_url", "pull_request_url", "breakage")
@@ -35,13 +34,7 @@ def format_request(run: RunDocument, row: RunRowDocument | None) -> Iterator[str
     if inputs is None:
         yield "inputs unknown: no reachable member has the run's plan"
     for name, value in (inputs or {}).items():
-        yield f"input {_quote(name)}: {_quote(value)}"
-
-
-def _quote(text: str) -> str:
-    """Escape what a terminal would hide or interpret. An approver must see the exact value."""
-    is_plain = text and text.isprintable() and text == text.strip() and not text.startswith('"')
-    return text if is_plain else json.dumps(text)
+        yield f"input {quote_exactly(name)}: {quote_exactly(value)}"
 
 
 def format_breakage(row: RunRowDocument | None) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """Sanitize, measure, truncate and wrap text for a terminal."""
 
 import codecs
+import json
 import re
 from collections.abc import Iterator, Mapping
 from io import TextIOWrapper
@@ -87,6 +88,12 @@ def sanitize_document(document: T) -> T:
 def flatten_line(text: str) -> str:
     """Reduce a name to one line, without control sequences or direction marks."""
     return text if text.isprintable() else re.sub(BIDI_CONTROLS, "", re.sub(_BREAK, " ", strip_control_sequences(text)))
+
+
+def quote_exactly(text: str) -> str:
+    """Escape what a terminal would hide or interpret, for values that a person approves or audits."""
+    is_plain = text and text.isprintable() and text == text.strip() and not text.startswith('"')
+    return text if is_plain else json.dumps(text)
 
 
 def visible_width(text: str) -> int:
