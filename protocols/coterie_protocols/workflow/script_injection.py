@@ -4,28 +4,31 @@ Expressions are substituted before the shell parses the script, so anyone who ca
 comment could run commands in the job. Source: GitHub's documentation, "Script injections".
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Filter, Index, Node, walk
 from coterie_protocols.workflow.expressions.template import split_template
 from coterie_protocols.workflow.expressions.values import ExpressionError
-from coterie_protocols.workflow.model import Plan, Problem, Step
+from coterie_protocols.workflow.model import PlannedJob, Problem, Step
+from coterie_protocols.workflow.parser import JobFile
 
 _UNTRUSTED_PROPERTIES: Final = frozenset(
     {"body", "description", "display_title", "email", "label", "message", "name", "page_name", "title"}
     | {"base_ref", "default_branch", "head_branch", "head_ref", "ref", "tag_name", "target_commitish"}
 )
 """The properties of `github.event` that can contain untrusted input."""
+_PLAIN_NAMES: Final = frozenset({"github.event.repository.name", "github.event.repository.owner.name"})
+"""Forges allow no shell syntax in these."""
 _BRANCH_PATHS: Final = frozenset(
     {"github.base_ref", "github.head_ref", "github.ref", "github.ref_name", "github.workflow_ref"}
 )
 
 
-def find_script_injections(plan: Plan) -> tuple[Problem, ...]:
+def find_script_injections(jobs: Iterable[PlannedJob | JobFile]) -> tuple[Problem, ...]:
     """Return a warning for each untrusted expression in a script. Matrix jobs share one warning."""
-    steps = {step.position: step for job in plan.jobs for step in job.steps if step.run is not None}
+    steps = {step.position: step for job in jobs for step in job.steps if step.run is not None}
     return tuple(
         _build_warning(step, path)
         for _, step in sorted(steps.items())
@@ -51,7 +54,7 @@ def _find_untrusted_paths(script: str) -> Iterator[str]:
 
 
 def _is_untrusted(path: str) -> bool:
-    in_event = path.startswith("github.event.") and not path.startswith("github.event.repository.")
+    in_event = path.startswith("github.event.") and path not in _PLAIN_NAMES
     return path in _BRANCH_PATHS or (in_event and path.rsplit(".", 1)[-1] in _UNTRUSTED_PROPERTIES)
 
 

@@ -139,3 +139,13 @@ def test_invalid_engine_file_exits_with_65_and_reports_locations(plan: Plan, tmp
 def test_a_terminal_without_unicode_gets_ascii(plan: Plan, engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.cli.workflow.plan._get_stdout_encoding", lambda: "ascii")
     assert plan(engine, "--graph", "text").out.isascii()
+
+
+def test_scripts_of_called_workflows_are_checked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (directory := tmp_path / ".github/workflows").mkdir(parents=True)
+    (directory / "a.yml").write_text("on: push\njobs: {j: {uses: ./.github/workflows/b.yml}}")
+    (directory / "b.yml").write_text("on: workflow_call\njobs: {j: {uses: ./.github/workflows/c.yml}}")
+    (directory / "c.yml").write_text("on: workflow_call\njobs: {j: {runs-on: x, steps: [run: '${{ github.ref }}']}}")
+    result = run_command(capsys, "plan", str(directory / "a.yml"))
+    assert (result.code, result.err.count("github.ref is untrusted")) == (0, 1)
+    assert ".github/workflows/c.yml:2:" in result.err

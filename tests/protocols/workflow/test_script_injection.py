@@ -17,7 +17,7 @@ jobs:
 
 def warned(script):
     plan = plan_workflow("ci.yml", FILE.format(script=script).encode(), event="push")
-    return find_script_injections(plan)
+    return find_script_injections(plan.jobs)
 
 
 @pytest.mark.parametrize(
@@ -28,6 +28,8 @@ def warned(script):
         ("format('{0}', github.event.commits[0].message)", "github.event.commits[0].message"),
         ("join(github.event.commits.*.author.name)", "github.event.commits.*.author.name"),
         ("github.event.workflow_run.head_branch", "github.event.workflow_run.head_branch"),
+        ("github.event.repository.description", "github.event.repository.description"),
+        ("github.event.repository.default_branch", "github.event.repository.default_branch"),
         ("github.ref", "github.ref"),
         ("github.base_ref", "github.base_ref"),
         ("github.workflow_ref", "github.workflow_ref"),

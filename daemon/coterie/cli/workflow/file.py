@@ -25,7 +25,7 @@ from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.inputs import DISPATCH
-from coterie_protocols.workflow.model import Plan
+from coterie_protocols.workflow.model import Plan, Problem
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.plan import choose_default_event, plan_workflow
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
@@ -82,9 +82,13 @@ def read_workflow(
         variables=variables,
         require_inputs=require_inputs,
     )
-    for problem in plan.warnings:
-        print_message(f"{colorize('warning:', 'yellow')} {format_problem(str(path), problem).replace('warning: ', '')}")
+    print_warnings(str(path), plan.warnings)
     return LocalWorkflow(path, content.decode("utf-8", "replace"), plan, event)
+
+
+def print_warnings(file: str, problems: Sequence[Problem]) -> None:
+    for problem in problems:
+        print_message(f"{colorize('warning:', 'yellow')} {format_problem(file, problem).replace('warning: ', '')}")
 
 
 def _choose_default_event(content: bytes, has_inputs: bool) -> str:

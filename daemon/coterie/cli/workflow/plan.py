@@ -23,6 +23,7 @@ from coterie.cli.render.output import (
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
+    from coterie.cli.workflow.file import LocalWorkflow
     from coterie.engine.planning.plan import ExecutionPlan
     from coterie.engine.rendering.diagram import Diagram
     from coterie_protocols.workflow.model import Plan
@@ -94,13 +95,11 @@ def _show_actions_plan(
     file: Path, event: str | None, as_json: bool, graph: GraphFormat | None, output: Path | None
 ) -> None:
     from coterie.cli.workflow.file import read_git_facts, read_workflow
-    from coterie_protocols.workflow.diagnostics import format_problem
     from coterie_protocols.workflow.plan_report import plan_to_json
-    from coterie_protocols.workflow.script_injection import find_script_injections
 
-    workflow_plan = read_workflow(file, event, {}, False, read_git_facts(file.absolute().parent)).plan
-    for problem in find_script_injections(workflow_plan):
-        print_message(f"{colorize('warning:', 'yellow')} {format_problem(str(file), problem).replace('warning: ', '')}")
+    workflow = read_workflow(file, event, {}, False, read_git_facts(file.absolute().parent))
+    workflow_plan = workflow.plan
+    _warn_about_scripts(workflow)
     if graph:
         from coterie.engine.rendering.diagram import build_actions_diagram
 
@@ -109,6 +108,25 @@ def _show_actions_plan(
         print_json(cast("dict[str, object]", plan_to_json(workflow_plan)))
     else:
         _print_actions_plan(workflow_plan)
+
+
+def _warn_about_scripts(workflow: "LocalWorkflow") -> None:
+    from coterie.cli.workflow.file import print_warnings, read_called_workflows
+    from coterie.source.git.git_command import find_source_root
+    from coterie_protocols.workflow.parser import parse_workflow_untrusted
+    from coterie_protocols.workflow.script_injection import find_script_injections
+
+    print_warnings(str(workflow.path), find_script_injections(workflow.plan.jobs))
+    if not any(job.call for job in workflow.plan.jobs):
+        return
+    try:
+        texts = read_called_workflows(find_source_root(workflow.path), workflow.text)
+    except UserError as error:  # the plan itself does not need them
+        print_message(f"{colorize('warning:', 'yellow')} the called workflows were not checked: {error.message}")
+        return
+    for name, text in texts.items():
+        if called := parse_workflow_untrusted(text)[0]:
+            print_warnings(name.removeprefix("./"), find_script_injections(called.jobs))
 
 
 def _show_engine_plan(
