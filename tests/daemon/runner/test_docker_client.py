@@ -143,6 +143,6 @@ async def test_containers_start_with_options_that_assume_a_whole_machine(
 ) -> None:
     with serve_registry(tmp_path / "registry") as registry:
         image, harness = registry.push("app"), make_harness(tmp_path / "runner")
-        job = f"services: {{app: {{image: '{image}', command: sleep 60, options: {options}}}}}"
-        result = await run(harness, f"- run: docker run --rm {options} {image} true", job)
+        job = f"services: {{app: {{image: '{image}', command: sleep 60, options: --name app {options}}}}}"
+        result = await run(harness, f"- run: podman run --rm {options} {image} true && docker exec app true", job)
     assert result.status == "success", harness.log.text

@@ -6,10 +6,11 @@ directories. A job's own engine is inside the sandbox, so it accepts every optio
 
 import os
 import re
+import resource
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -76,6 +77,11 @@ class ContainerRules:
         return [*self._isolate_options(others), *shared]
 
     def _isolate_options(self, arguments: list[str]) -> list[str]:
+        if isinstance(self.engine, JobEngine):
+            return [
+                self._lower_ulimit(word) if previous == "--ulimit" or word.startswith("--ulimit=") else word
+                for previous, word in pairwise(("", *arguments))
+            ]
         if not self._is_restricted:
             return arguments
         if refused := find_refused_option(arguments):
@@ -84,6 +90,15 @@ class ContainerRules:
                 "machine's owner can allow it with `isolation: host`."
             )
         return [word for name, value in _iter_options(arguments) for word in self._isolate_option(name, value)]
+
+    def _lower_ulimit(self, text: str) -> str:
+        """Reduce a ulimit to the job's. The engine's hook does that only for a container's first process."""
+        if not (match := _ULIMIT.fullmatch(text)) or not hasattr(resource, kind := f"RLIMIT_{match[2].upper()}"):
+            return text
+        own = {"nofile": self.limits.files, "fsize": self.limits.disk, "nproc": self.limits.processes}.get(match[2])
+        bounds = (own or -1, resource.getrlimit(getattr(resource, kind))[1])
+        values = (min((n for n in (int(value), *bounds) if n >= 0), default=-1) for value in match[3].split(":"))
+        return match[1] + ":".join(map(str, values))
 
     def _isolate_option(self, name: str, value: str) -> list[str]:
         if name in _ALLOWED_FLAGS:
@@ -171,6 +186,7 @@ def _is_tmpfs_mount(text: str) -> bool:
 
 
 _TMPFS_FIELD: Final = re.compile(r"type=tmpfs|(destination|dst|target|tmpfs-size|tmpfs-mode)=[\w./-]+|readonly|ro")
+_ULIMIT: Final = re.compile(r"((?:--ulimit=)?([a-z]+)=)(-?\d{1,20}(?::-?\d{1,20})?)", re.ASCII)
 _SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([kmgtp]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
 _UNITS: Final = ("", "k", "m", "g", "t", "p")
 
