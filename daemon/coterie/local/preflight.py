@@ -25,6 +25,9 @@ from coterie_protocols.workflow.token_permissions import requests_identity
 from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
 
 _CHECK_RUN_ID: Final = re.compile(r"(?<![\w.-])job(?:\.check_run_id(?![\w-])|\['check_run_id'\])", re.IGNORECASE)
+_IDENTITY_USE: Final = re.compile(
+    r"ACTIONS_ID_TOKEN|getIDToken|oidc|workload_identity_provider|role-to-assume|azure/login|vault-action", re.I
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,9 +123,10 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
         if needs_forge_identity(steps):
             problem = "trusted publishing and attestations do not accept Coterie's OpenID Connect tokens"
             yield Obstacle("token", problem, "give the job a secret for that service, or keep it on the forge")
-        elif capabilities.identity_fix:
+        elif capabilities.identity_fix and (_uses_identity(steps) or not _uses_identity(job.planned.steps)):
+            # Without a known use, even in the steps that will be skipped, the permission may be for any step.
             problem = "OpenID Connect tokens (id-token: write) are not available"
-            yield Obstacle("token", problem, capabilities.identity_fix)
+            yield Obstacle("token", problem, capabilities.identity_fix, is_conditional=not _uses_identity(steps))
     if capabilities.token_fix and _uses_token(job, steps):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
     if _uses_check_run_id(job, steps):
@@ -146,6 +150,11 @@ def _list_templates(job: InspectedJob, steps: Iterable[Step]) -> list[str]:
 
 def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
     return any(mentions_token(text, job.submission.git.host_type) for text in _list_templates(job, steps))
+
+
+def _uses_identity(steps: Iterable[Step]) -> bool:
+    texts = (text for step in steps for text in (step.uses or "", step.run or "", *step.with_, *step.with_.values()))
+    return any(map(_IDENTITY_USE.search, texts))
 
 
 def _uses_check_run_id(job: InspectedJob, steps: Sequence[Step]) -> bool:

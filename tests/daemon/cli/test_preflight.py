@@ -66,6 +66,17 @@ def test_the_fix_for_an_identity_token_depends_on_its_use(
     assert [expected in item["problem"] + item["fix"] for item in obstacles if item["kind"] == "token"] == [True]
 
 
+@pytest.mark.parametrize(("event", "count"), [("push", 1), ("release", 0)])
+def test_a_skipped_login_needs_no_identity_token(
+    workflow: Path, capsys: pytest.CaptureFixture[str], event: str, count: int
+) -> None:
+    login = f"{{if: github.event_name == '{event}', uses: azure/login@v2}}"
+    job = f"runs-on: ubuntu-latest, permissions: {{id-token: write}}, steps: [{login}, {{run: 'true'}}]"
+    workflow.write_text(f"on: push\njobs: {{a: {{{job}}}}}")
+    obstacles = run_command(capsys, "run", str(workflow), "--dry-run", "--json").json()["obstacles"]
+    assert [item["kind"] for item in obstacles].count("token") == count
+
+
 def test_jobs_that_only_a_missing_label_holds_back_are_inspected(
     workflow: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
