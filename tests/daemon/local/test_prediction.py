@@ -41,6 +41,9 @@ runs: {using: composite, steps: [{if: inputs.images == 'true', shell: bash, run:
 x-app: &app {build: {dockerfile: linked.Dockerfile}}
 services: {app: {<<: *app}, db: {build: .}, tool: {profiles: [tools], build: {dockerfile: new.Dockerfile}}}
 """,
+    "ci/compose.yml": """
+services: {a: {build: {secrets: [key]}}, b: {links: ["a:other"]}, c: {links: [a, "b:b"]}, d: {init: true}}
+""",
     "act/run": "#!/bin/sh\ndocker ps",
 }
 Predict = Callable[..., list[str]]
@@ -204,6 +207,11 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker build -f uv/inherited uv"), ""),
         (run("docker build -f uv/secret uv"), "secret mount with `env`"),
         (run("docker run --user 100000:0 app"), "user ID 100000"),
+        (run("cd ci; docker compose build"), "cannot build with `secrets`"),
+        (run("cd ci; docker compose up --no-build a b"), "cannot have an alias"),
+        (run("cd ci; docker compose up c"), ""),
+        (run("cd ci; docker compose up d"), "init process"),
+        (run("docker run --init app"), "init process"),
         (run("docker build --check ."), "cannot check"),
         (run("cd web && docker compose up --wait"), "Dockerfile with --link"),
         (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile with --link"),
@@ -229,6 +237,7 @@ def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, pr
         "podman_version": (4, 3, 1),
         "platforms": ["linux/amd64"],
         "runs_as_root": False,
+        "has_container_init": False,
         "subordinate_id_count": 65536,
     }
     problems = predict(steps, job_engine_remedy="", has_docker_plugin=lambda _: True, **facts)

@@ -1,8 +1,9 @@
-"""Finds the Dockerfiles that a Compose command builds."""
+"""Finds the services that a Compose command builds or starts."""
 
 import os
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import Final, cast
 
 import yaml
@@ -15,8 +16,18 @@ _DEFAULT_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "d
 _Mapping = dict[str, object]
 
 
-def list_compose_builds(arguments: Sequence[str], directory: str, files: RepositoryFiles) -> Iterator[tuple[str, bool]]:
-    """Yield the text of each Dockerfile, and whether Compose may find or pull its image instead of building it."""
+@dataclass(frozen=True, slots=True)
+class ComposeService:
+    settings: _Mapping
+    """Empty if the command only builds."""
+    build: _Mapping
+    """Empty if the command does not build the service."""
+    dockerfile: str
+    may_skip_build: bool
+    """Whether Compose may find or pull the image instead."""
+
+
+def list_compose_services(arguments: Sequence[str], directory: str, files: RepositoryFiles) -> Iterator[ComposeService]:
     paths, project_dir, command, words = list[str](), "", "", iter(arguments)
     for word in words:
         name, equals, value = word.partition("=")
@@ -29,16 +40,19 @@ def list_compose_builds(arguments: Sequence[str], directory: str, files: Reposit
             paths.append(value)
         elif name == "--project-directory":
             project_dir = value
-    if command not in ("build", "create", "run", "up") or "--no-build" in (operands := set(words)):
+    if command not in ("build", "create", "run", "up"):
         return
+    operands = set(words)
     base = project_dir or os.path.dirname(next(iter(paths), ""))
     services = _read_services(paths, directory, base, files)
     named = [name for name in services if name in operands]
     for name in (named or [name for name in services if "profiles" not in services[name]])[:SERVICES_MAX]:
-        if build := _as_mapping(services[name].get("build")):
+        service, dockerfile = services[name], ""
+        if build := _as_mapping(None if "--no-build" in operands else service.get("build")):
             path = os.path.join(base, _get_text(build, "context"), _get_text(build, "dockerfile") or "Dockerfile")
-            may_skip = "image" in services[name] and command != "build" and "--build" not in operands
-            yield _get_text(build, "dockerfile_inline") or files.read(directory, path), may_skip
+            dockerfile = _get_text(build, "dockerfile_inline") or files.read(directory, path)
+        may_skip = "image" in service and command != "build" and "--build" not in operands
+        yield ComposeService({} if command == "build" else service, build, dockerfile, may_skip)
 
 
 def _read_services(paths: Sequence[str], directory: str, base: str, files: RepositoryFiles) -> dict[str, _Mapping]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
-from coterie.local.prediction.compose_builds import list_compose_builds
+from coterie.local.prediction.compose_builds import ComposeService, list_compose_services
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
@@ -35,6 +35,8 @@ _NEWER_FLAGS: Final = (
     ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", (6, 0)),
 )
 """Flags in Dockerfiles, with the first Podman that has each. Source: Buildah's CHANGELOG.md."""
+_BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts")
+_NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
 _IMAGE_USER: Final = re.compile(r"^[ \t]*USER[ \t]+(\d{4,10})\b", re.I | re.M)
 _NUMERIC_USER: Final = re.compile(r" (?:-u ?|--user[ =])(\d{4,10})\b")
 _OWN_USER: Final = re.compile(r"(?:^| )(?:-u ?|--user[ =])\$(?:\(\)|\{?UID\b)")
@@ -53,9 +55,8 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
     if words[:1] == ("build",):
         yield from _inspect_build(words[1:], call.directory, machine, files)
     elif words[:1] == ("compose",):
-        for dockerfile, may_skip in list_compose_builds(words[1:], call.directory, files):
-            for obstacle in _inspect_syntax(dockerfile, machine, is_compose=True):
-                yield replace(obstacle, is_conditional=may_skip)
+        for service in list_compose_services(words[1:], call.directory, files):
+            yield from _inspect_service(service, machine)
     elif words[:1] in (("run",), ("create",)):
         text = " ".join(words)[:BUILD_CHARS_MAX]
         if not machine.runs_as_root and _OWN_USER.search(text) and _BIND_MOUNT.search(text):
@@ -63,6 +64,8 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
             fix = "remove --user on this machine, where a container's root is the user of the steps"
             yield Obstacle("sandbox", problem, fix, is_conditional=True)
         yield from _inspect_users(_NUMERIC_USER.findall(text), machine)
+        if "--init" in words and not machine.has_container_init:
+            yield _NO_INIT
         if "--pid=host" in words or ("--pid", "host") in pairwise(words):
             yield _report_missing((words[0], "--pid host"))
         if any(word.partition("=")[0] == "--link" for word in words):
@@ -71,6 +74,22 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
 
 def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
     return Obstacle("tool", f"docker {' '.join(command)} is not available in the job's own engine", fix)
+
+
+def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obstacle]:
+    for obstacle in _inspect_syntax(service.dockerfile, machine, is_compose=True):
+        yield replace(obstacle, is_conditional=service.may_skip_build)
+    for key in filter(service.build.get, _BUILDKIT_KEYS):
+        fix = "build the image with `docker build` first, under the name in the service's `image`"
+        yield Obstacle(
+            "tool", f"Compose cannot build with `{key}` in the job's own engine", fix, service.may_skip_build
+        )
+    if service.settings.get("init") == "true" and not machine.has_container_init:
+        yield _NO_INIT
+    links = service.settings.get("links")
+    if isinstance(links, list) and any(isinstance(link, str) and len(set(link.split(":"))) > 1 for link in links):
+        fix = "move the alias to `aliases` in the `networks` of the other service"
+        yield Obstacle("tool", "Compose's `links` cannot have an alias in the job's own engine", fix)
 
 
 def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> Iterator[Obstacle]:

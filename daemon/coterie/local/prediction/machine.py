@@ -14,7 +14,7 @@ import trio
 
 from coterie.runner.containers.docker_client import has_plugin
 from coterie.runner.containers.engine import Engine, NoEngine, find_engine
-from coterie.runner.containers.job_engine import find_job_engine
+from coterie.runner.containers.job_engine import HELPER_DIRS, find_job_engine
 from coterie.runner.containers.platforms import list_platforms
 from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.job_helpers.as_root import list_installed_packages
@@ -92,6 +92,10 @@ class Machine:
             return tuple(map(int, re.findall(r"\d+", find_engine("podman").version)))
         except NoEngine:
             return ()
+
+    @cached_property
+    def has_container_init(self) -> bool:
+        return shutil.which("catatonit", path=":".join((*HELPER_DIRS, self.search_path))) is not None
 
     @cached_property
     def platforms(self) -> list[str]:

@@ -42,7 +42,7 @@ STEP_VARIABLES: Final[Mapping[str, str]] = {
     "TESTCONTAINERS_CONNECTION_MODE": "docker_host",
 }
 _PACKAGES: Final = ("podman", "crun", SLIRP_PROGRAM, "iptables")
-_NETWORK_HELPER_DIRS: Final = (
+HELPER_DIRS: Final = (
     "/usr/lib/podman",
     "/usr/libexec/podman",
     "/usr/local/lib/podman",
@@ -61,7 +61,7 @@ def find_job_engine(confinement: Confinement, search_path: str) -> str:
     if confinement.level != "bwrap":
         raise NoEngine("use the isolation level `bwrap` (see `coterie doctor`)")
     programs = {name: find_system_program(name, search_path) for name in _PACKAGES}
-    programs |= {name: find_system_program(name, ":".join(_NETWORK_HELPER_DIRS)) for name in _NETWORK_HELPERS}
+    programs |= {name: find_system_program(name, ":".join(HELPER_DIRS)) for name in _NETWORK_HELPERS}
     if missing := [name for name, path in programs.items() if not path]:
         raise NoEngine(f"apt install {' '.join(missing)}")
     if not os.access(TUN_DEVICE, os.R_OK | os.W_OK):

@@ -1,6 +1,7 @@
 """Queries Podman's service through its socket."""
 
 import json
+import re
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -34,6 +35,20 @@ class PodmanApi:
             details: dict[str, Any] = json.load(response) if response.status == HTTPStatus.OK else {}
             return details
 
+    def read_version(self) -> tuple[int, ...]:
+        with closing(self._request("/_ping")) as response:
+            return tuple(map(int, re.findall(r"\d+", response.headers["Libpod-API-Version"])))
+
+    def remove_image(self, path: str) -> list[dict[str, str]] | None:
+        """Remove the image at a `path` of Docker's API. Return what was removed, or None on failure.
+
+        An image that the machine provides stays, without an error: on a fresh machine, the job could remove it.
+        """
+        with closing(self._request(path, "DELETE", prefix="")) as response:
+            if response.status == HTTPStatus.OK:
+                return json.load(response) or []
+            return [] if b"cannot remove read-only image" in response.read() else None
+
     def run_health_check(self, container: str) -> None:
         self._request(f"/containers/{container}/healthcheck").close()
 
@@ -46,7 +61,8 @@ class PodmanApi:
     def list_containers(self, path: str) -> list[dict[str, Any]] | None:
         """Return the containers at a `path` of Docker's API, or None on failure.
 
-        Podman 4.3 reports the name of a network as its ID, which makes Compose recreate running containers.
+        Podman 4.3 reports the name of a network as its ID, which makes Compose recreate running containers. It also
+        omits the health from the status, for which scripts wait.
         """
         with closing(self._request(path, prefix="")) as response, closing(self._request("/networks/json")) as networks:
             if response.status != HTTPStatus.OK or networks.status != HTTPStatus.OK:
@@ -54,6 +70,10 @@ class PodmanApi:
             containers: list[dict[str, Any]] = json.load(response)
             ids = {network["name"]: network["id"] for network in json.load(networks)}
         for container in containers:
+            if container["State"] == "running" and "(" not in container["Status"]:
+                health = self.inspect(container["Id"]).get("State", {}).get("Health") or {}
+                if status := health.get("Status"):
+                    container["Status"] += " (health: starting)" if status == "starting" else f" ({status})"
             for endpoint in (container["NetworkSettings"]["Networks"] or {}).values():
                 endpoint["NetworkID"] = ids.get(endpoint["NetworkID"], endpoint["NetworkID"])
         return containers
