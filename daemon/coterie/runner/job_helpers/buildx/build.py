@@ -17,8 +17,11 @@ from uuid import uuid4
 from coterie.runner.containers.platforms import NATIVE_PLATFORM
 from coterie.runner.job_helpers import log_line
 from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
+from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
+from coterie.runner.job_helpers.buildx.optional_sources import remove_empty_sources
 from coterie.runner.job_helpers.buildx.options import BuildOptions, Export, parse_options
+from coterie.runner.job_helpers.buildx.stages import inherit_arguments, postpone_volumes, resolve_stages
 from coterie.runner.job_helpers.engine.entry import enter_engine
 from coterie_protocols.errors import UserError
 
@@ -86,7 +89,7 @@ def build(arguments: Sequence[str], warn: Callable[[str], None]) -> dict[str, st
         source = _prepare_source(podman, options, directory)
         # The last build leaves its tags and its base images in the engine, where steps expect ones that they can run.
         platforms = sorted(options.platforms or ("",), key=lambda platform: platform == NATIVE_PLATFORM)
-        ids = [_build_platform(podman, options, source, platform, directory) for platform in platforms]
+        ids = [_build_platform(podman, options, source(platform), platform, directory) for platform in platforms]
         metadata = _publish(podman, options, ids, directory)
     for cache_dir in options.cache_dirs:  # workflows move or save this directory afterwards
         os.makedirs(cache_dir, exist_ok=True)
@@ -122,11 +125,11 @@ def _find_logins() -> dict[str, object]:
     return logins
 
 
-def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> list[str]:
-    """Return the arguments that name the Dockerfile, its stage and the context."""
+def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> Callable[[str], list[str]]:
+    """Return a function from a platform to the arguments that name the Dockerfile, its stage and the context."""
     context, file = options.context, options.file
     if _URL.match(context) or _URL.match(file):
-        return [*([f"--file={file}"] if file else []), f"--target={options.target}", "--", context]
+        return lambda _: [*([f"--file={file}"] if file else []), f"--target={options.target}", "--", context]
     if context == "-":
         context, file = _read_context(directory, file)
     if not os.path.isdir(context):
@@ -143,16 +146,32 @@ def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> 
         has_platform=bool(options.platforms),
         marks_targets=marks_targets,
     )
-    (copy := directory / "Dockerfile").write_bytes(content)
-    ignore_files = filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore")))
-    return [
-        *([f"--runtime={install_runtime(directory)}"] if marks_targets else []),
-        f"--file={copy}",
-        f"--target={target}",
-        *[f"--ignorefile={path}" for path in ignore_files][:1],
-        "--",
-        context,
-    ]
+    ignore_file = next(filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore"))), "")
+    ignored = Path(ignore_file).read_text(encoding="utf-8-sig", errors="replace") if ignore_file else ""
+    instructions = list(remove_empty_sources(parse_instructions(content), context, ignored))
+
+    def prepare(platform: str) -> list[str]:
+        resolved = list(resolve_stages(instructions, _read_build_args(options), platform))
+        adapted = postpone_volumes(list(inherit_arguments(resolved)))
+        (copy := directory / "Dockerfile").write_bytes(format_instructions(adapted))
+        return [
+            *([f"--runtime={install_runtime(directory)}"] if marks_targets else []),
+            f"--file={copy}",
+            f"--target={target}",
+            *([f"--ignorefile={ignore_file}"] if ignore_file else []),
+            "--",
+            context,
+        ]
+
+    return prepare
+
+
+def _read_build_args(options: BuildOptions) -> dict[bytes, bytes]:
+    """An argument without a value takes that of the environment, if there is one."""
+    given = (
+        os.fsencode(option).split(b"=", 2) for option in options.podman_options if option.startswith("--build-arg=")
+    )
+    return {name: value[0] if value else os.environb[name] for _, name, *value in given if value or name in os.environb}
 
 
 def _read_context(directory: Path, file: str) -> tuple[str, str]:

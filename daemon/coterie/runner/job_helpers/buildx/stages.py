@@ -1,0 +1,90 @@
+"""Spells out what BuildKit infers about the stages of a Dockerfile, and Podman 4 does not."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from coterie.runner.containers.platforms import NATIVE_PLATFORM
+from coterie.runner.job_helpers.buildx.instructions import WORD, Instruction
+
+VALUE_BYTES_MAX: Final = 1024
+"""A longer value is not an image's name. The limit keeps arguments that repeat each other from growing without end."""
+_VARIABLE: Final = re.compile(rb"\$(?:(\w+)|\{(\w+)(?::-([\w./:-]*))?\})")
+_UNKNOWN: Final = b"$?"
+_STAGE_REFERENCE: Final = re.compile(rb"(?<=\bfrom=)[\w.-]+(?![^,\s])")
+
+
+def resolve_stages(
+    instructions: Sequence[Instruction], build_args: Mapping[bytes, bytes], platform: str
+) -> Iterator[Instruction]:
+    """Expand the arguments in FROM, and spell each reference to a stage like its definition.
+
+    Otherwise, Podman 4.3 skips the instructions of a stage that is selected by an argument's default.
+    """
+    values = _describe_platform(b"BUILD", NATIVE_PLATFORM) | _describe_platform(b"TARGET", platform or NATIVE_PLATFORM)
+    values = {name: build_args.get(name, value) for name, value in values.items()}
+    names, is_global = dict[bytes, bytes](), True
+    for instruction in instructions:
+        arguments = instruction.arguments
+        if instruction.name == b"ARG" and is_global:
+            for name, equals, default in (word.partition(b"=") for word in WORD.findall(arguments)):
+                values[name] = build_args.get(name, _expand(default, values) if equals else values.get(name, b""))
+        elif instruction.name == b"FROM" and arguments:
+            is_global, (base, *rest) = False, arguments.split()
+            if re.fullmatch(rb"[\w./:@-]+", expanded := _expand(base, values)):
+                arguments = names.get(expanded.lower(), expanded) + arguments.removeprefix(base)
+            names.update((name.lower(), name) for name in rest[1:])
+        flags = _STAGE_REFERENCE.sub(lambda stage: names.get(stage[0].lower(), stage[0]), instruction.flags)
+        yield instruction.rewrite(flags, arguments)
+
+
+def _describe_platform(prefix: bytes, platform: str) -> dict[bytes, bytes]:
+    system, architecture, variant, *_ = f"{platform}//".encode().split(b"/")
+    variant = b"" if (architecture, variant) == (b"arm64", b"v8") else variant
+    parts = {b"PLATFORM": platform.encode(), b"OS": system, b"ARCH": architecture, b"VARIANT": variant}
+    return {prefix + name: value if architecture else _UNKNOWN for name, value in parts.items()}
+
+
+def _expand(word: bytes, values: Mapping[bytes, bytes]) -> bytes:
+    """Expand the common forms of variables. Any other leaves a character that the name of an image cannot have."""
+    if len(word) > VALUE_BYTES_MAX:
+        return _UNKNOWN
+    value = _VARIABLE.sub(lambda use: values.get(use[1] or use[2]) or use[3] or b"", re.sub(rb"[\"']", b"", word))
+    return value if len(value) <= VALUE_BYTES_MAX else _UNKNOWN
+
+
+def split_stages(instructions: Sequence[Instruction]) -> list[list[Instruction]]:
+    """Return the instructions before the first FROM, followed by those of each stage."""
+    stages: list[list[Instruction]] = [[]]
+    for instruction in instructions:
+        if instruction.name == b"FROM" and instruction.arguments:
+            stages.append([])
+        stages[-1].append(instruction)
+    return stages
+
+
+def inherit_arguments(instructions: Sequence[Instruction]) -> Iterator[Instruction]:
+    """Repeat the ARG instructions of a stage in those that are based on it, unless ENV has replaced the argument."""
+    header, *stages = split_stages(instructions)
+    yield from header
+    declared: dict[bytes, list[Instruction]] = {}
+    for start, *body in stages:
+        base, *rest = start.arguments.split()
+        stage = [start, *declared.get(base, ()), *body]
+        yield from stage if body else [start]
+        variables = {name for item in body if item.name == b"ENV" for name in list_names(item)}
+        arguments = [item for item in stage if item.name == b"ARG" and not variables.issuperset(list_names(item))]
+        declared |= dict.fromkeys(rest[1:], arguments)
+
+
+def list_names(instruction: Instruction) -> list[bytes]:
+    """Return the names that an ARG or ENV instruction defines."""
+    return [word.partition(b"=")[0] for word in WORD.findall(instruction.arguments)]
+
+
+def postpone_volumes(instructions: Sequence[Instruction]) -> Iterator[Instruction]:
+    """Move VOLUME after the last RUN of its stage, because Podman 4 discards what RUN writes to a volume."""
+    for stage in split_stages(instructions):
+        end = max((number + 1 for number, item in enumerate(stage) if item.name == b"RUN"), default=0)
+        yield from sorted(stage[:end], key=lambda item: item.name == b"VOLUME")
+        yield from stage[end:]

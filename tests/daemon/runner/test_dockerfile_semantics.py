@@ -1,0 +1,69 @@
+"""Tests the parts of a Dockerfile that Podman's builder would treat differently from BuildKit."""
+
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
+from coterie.runner.job_helpers.buildx.optional_sources import remove_empty_sources
+from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run
+
+pytestmark = NEEDS_JOB_ENGINE
+
+DOCKERFILE = """
+ARG KIND=base GIVEN=wrong
+ARG STAGE="${KIND}-$GIVEN"
+FROM scratch AS Base-given-linux
+COPY root /
+ARG INHERITED=1
+ARG REPLACED=1
+ENV REPLACED=2
+VOLUME /data
+RUN mkdir -p /data && touch /data/file
+FROM ${STAGE}-${TARGETOS}
+COPY --from=base-given-linux /bin/busybox /copy
+COPY absent* /
+COPY Dockerfile .env* /app/
+RUN test $INHERITED$REPLACED = 12 -a -f /data/file -a "$(ls -A /app)" = Dockerfile
+"""
+
+
+async def test_a_dockerfile_builds_as_with_buildkit(tmp_path: Path) -> None:
+    steps = f"""
+- run: |
+    {SAVE_BUSYBOX}
+    mv /tmp/root . && GIVEN=given docker build --build-arg GIVEN --tag app .
+    docker inspect --format '{{{{.Config.Volumes}}}}' app | grep /data
+"""
+    harness = make_harness(tmp_path / "runner")
+    result = await run(harness, steps, files={"Dockerfile": DOCKERFILE, ".env.example": "", ".dockerignore": ".env*"})
+    assert result.status == "success", harness.log.text
+
+
+def test_here_documents_are_not_instructions() -> None:
+    content = b"FROM a\n# RUN \\\nRUN python \\\n <<'END'\nfrom os import path\nEND\nRUN echo 'a <<END b'\nUSER 1\n"
+    instructions = parse_instructions(content)
+    assert [item.name for item in instructions] == [b"FROM", b"", b"RUN", b"RUN", b"USER"]
+    assert format_instructions(instructions) == content
+
+
+@pytest.mark.parametrize(
+    ("source", "ignored", "is_kept"),
+    [
+        ("absent", "", True),
+        ("absent*", "", False),
+        ("--from=a absent*", "", True),
+        ("$NAME*", "", True),
+        ("/src/*", "*.py", True),
+        ("./src/*", "**/*.py", False),
+        ("src/*", "/src/", False),
+        ("src/*", "*\n!**.py", True),
+        ("s*", "*\n!src/a.py", True),
+        ("s*", "*\n!other/a.py", False),
+    ],
+)
+def test_only_wildcards_without_files_are_removed(tmp_path: Path, source: str, ignored: str, is_kept: bool) -> None:
+    (tmp_path / "src").mkdir()
+    (tmp_path / "src/a.py").touch()
+    instructions = parse_instructions(f"COPY {source} /".encode())
+    assert list(remove_empty_sources(instructions, str(tmp_path), ignored)) == instructions * is_kept
