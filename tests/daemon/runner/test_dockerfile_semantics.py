@@ -40,6 +40,18 @@ async def test_a_dockerfile_builds_as_with_buildkit(tmp_path: Path) -> None:
     assert result.status == "success", harness.log.text
 
 
+async def test_a_cached_stage_is_mounted_whole(tmp_path: Path) -> None:
+    steps = f"""
+- run: |
+    {SAVE_BUSYBOX}
+    mv /tmp/root . && docker build --target Wheels . && docker build .
+"""
+    dockerfile = "FROM scratch AS wheels\nCOPY root /\nRUN touch /a\nFROM scratch\nCOPY root /\n"
+    harness = make_harness(tmp_path / "runner")
+    result = await run(harness, steps, files={"Dockerfile": dockerfile + "RUN --mount=from=wheels,target=/w ls /w/a"})
+    assert result.status == "success", harness.log.text
+
+
 def test_here_documents_are_not_instructions() -> None:
     content = b"FROM a\n# RUN \\\nRUN python \\\n <<'END'\nfrom os import path\nEND\nRUN echo 'a <<END b'\nUSER 1\n"
     instructions = parse_instructions(content)

@@ -21,7 +21,12 @@ from coterie.runner.job_helpers.buildx.instructions import format_instructions, 
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
 from coterie.runner.job_helpers.buildx.optional_sources import remove_empty_sources
 from coterie.runner.job_helpers.buildx.options import BuildOptions, Export, parse_options
-from coterie.runner.job_helpers.buildx.stages import inherit_arguments, postpone_volumes, resolve_stages
+from coterie.runner.job_helpers.buildx.stages import (
+    complete_mounted_stages,
+    inherit_arguments,
+    postpone_volumes,
+    resolve_stages,
+)
 from coterie.runner.job_helpers.engine.entry import enter_engine
 from coterie_protocols.errors import UserError
 
@@ -152,7 +157,7 @@ def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> 
 
     def prepare(platform: str) -> list[str]:
         resolved = list(resolve_stages(instructions, _read_build_args(options), platform))
-        adapted = postpone_volumes(list(inherit_arguments(resolved)))
+        adapted = postpone_volumes(list(inherit_arguments(complete_mounted_stages(resolved))))
         (copy := directory / "Dockerfile").write_bytes(format_instructions(adapted))
         return [
             *([f"--runtime={install_runtime(directory)}"] if marks_targets else []),

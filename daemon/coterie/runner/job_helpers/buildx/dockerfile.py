@@ -5,6 +5,7 @@ from typing import Final
 
 from coterie.runner.job_helpers.buildx.instructions import Instruction, format_instructions, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import PREFIX
+from coterie.runner.job_helpers.buildx.stages import list_stage_names
 
 _LINK_FLAG: Final = re.compile(rb"^([ \t]*(?:COPY|ADD)(?:[ \t]+--\S+)*?)[ \t]+--link(?:=\w+)?(?=\s)", re.I | re.M)
 _FROM_SCRATCH: Final = re.compile(
@@ -29,11 +30,12 @@ def adapt_dockerfile(
     content = format_instructions(_adapt_mounts(item, marks_targets) for item in parse_instructions(content))
     if has_platform:  # Podman 4 tells the cached layers of platforms apart only by their base images and arguments
         content = _FROM_SCRATCH.sub(rb"\g<0>\nARG TARGETPLATFORM", content)
+    names = list_stage_names(parse_instructions(content))
+    stage = next((name.decode() for name in names if name.lower() == target.encode().lower()), "")
     # It also keeps the labels of a cached image, unless the target is the last stage.
-    is_stage = re.search(rb"(?im)\sAS[ \t]+%b[ \t\r]*$" % re.escape(target.encode()), content)
-    if target and has_labels and is_stage and not _ONBUILD.search(content):
-        return content + f"\nFROM {target}\n".encode(), ""
-    return content, target
+    if stage and has_labels and not _ONBUILD.search(content):
+        return content + f"\nFROM {stage}\n".encode(), ""
+    return content, stage or target
 
 
 def list_flags(content: bytes) -> list[bytes]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from coterie.runner.containers.platforms import NATIVE_PLATFORM
-from coterie.runner.job_helpers.buildx.instructions import WORD, Instruction
+from coterie.runner.job_helpers.buildx.instructions import WORD, Instruction, parse_instructions
 
 VALUE_BYTES_MAX: Final = 1024
 """A longer value is not an image's name. The limit keeps arguments that repeat each other from growing without end."""
@@ -80,6 +80,28 @@ def inherit_arguments(instructions: Sequence[Instruction]) -> Iterator[Instructi
 def list_names(instruction: Instruction) -> list[bytes]:
     """Return the names that an ARG or ENV instruction defines."""
     return [word.partition(b"=")[0] for word in WORD.findall(instruction.arguments)]
+
+
+def list_stage_names(instructions: Sequence[Instruction]) -> list[bytes]:
+    return [name for item in instructions if item.name == b"FROM" for name in item.arguments.split()[2:]]
+
+
+def list_mounted_stages(instructions: Sequence[Instruction]) -> list[bytes]:
+    """Return the stages that RUN mounts, and from which nothing is copied."""
+    uses = {(item.name, name) for item in instructions for name in _STAGE_REFERENCE.findall(item.flags)}
+    names = list_stage_names(instructions)
+    return [name for name in names if (b"RUN", name) in uses and (b"COPY", name) not in uses]
+
+
+def complete_mounted_stages(instructions: Sequence[Instruction]) -> list[Instruction]:
+    """Podman 4.3 mounts a cached stage without its last layer, unless a COPY names the stage.
+
+    The stage that this adds for such instructions is never built, and changes no number that another stage can use.
+    """
+    copies = b"".join(b"COPY --from=%b / /\n" % name for name in list_mounted_stages(instructions))
+    start = len(instructions) - len(split_stages(instructions)[-1])
+    unused = parse_instructions(b"FROM scratch\n" + copies) if copies else []
+    return [*instructions[:start], *unused, *instructions[start:]]
 
 
 def postpone_volumes(instructions: Sequence[Instruction]) -> Iterator[Instruction]:
