@@ -15,6 +15,7 @@ services:
   db:
     image: $IMAGE
     command: httpd -f -h /etc
+    hostname: primary
     environment: {LARGE: %s}
     healthcheck: {test: [CMD, sh, -c, "test 'a b' != a"], interval: 1s}
   app: {image: $IMAGE, links: [db], command: wget -q db/hostname}
@@ -37,6 +38,9 @@ SCRIPTS = {
     "health": "docker compose up --wait db; docker ps | grep -F '(healthy)'; docker compose ps | grep -F '(healthy)'",
     "links": "docker compose run -T app; docker compose run -T aliased 2>&1 | grep 'link is not supported'",
     "options": "docker run --ipc host --shm-size 1g --log-driver local --log-opt max-file=2 $IMAGE true",
+    "hostname": "docker compose run -T app wget -q primary/hostname",
+    "tmpfs": "docker run --user 927 --tmpfs /a:uid=927,mode=700 --tmpfs /b:gid=9,size=1m $IMAGE touch /a/file",
+    "defaults": "docker run --read-only --user 927 $IMAGE sh -ec 'ls /.dockerenv; httpd -p 80'",
     "commit": "docker exec service touch /new; docker commit service copy; docker run copy ls /new",
     "removal": "docker rm -f service; docker rmi $IMAGE; if docker rmi absent; then false; fi",
 }

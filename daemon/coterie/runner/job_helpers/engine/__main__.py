@@ -69,13 +69,19 @@ for limit in process.get("rlimits", ()):
 if "oomScoreAdj" in process:
     with open("/proc/self/oom_score_adj") as score:
         process["oomScoreAdj"] = max(process["oomScoreAdj"], int(score.read()))
-has_own_network = any(namespace["type"] == "network" for namespace in container["linux"]["namespaces"])
+networks = [space.get("path", "") for space in container["linux"]["namespaces"] if space["type"] == "network"]
+if networks and not networks[0].startswith("/proc/"):  # that would be another container's
+    container["linux"].setdefault("sysctl", dict()).setdefault("net.ipv4.ip_unprivileged_port_start", "0")
+marker = dict(type="bind", source="{ENGINE_RUNTIME_DIR}/dockerenv", destination="/.dockerenv", options=["bind"])
+container["mounts"].insert(0, marker)
 for mount in container["mounts"]:
     if mount.get("type") == "sysfs":
         mount["options"] = ["nosuid", "noexec", "nodev", "ro"]
+    elif mount.get("type") == "tmpfs":
+        mount["options"] = [part for option in mount.get("options", ()) for part in option.split(";")]
     elif mount["destination"] == "/etc/hosts" and mount["source"].endswith("/userdata/hosts"):
         with open(mount["source"], "r+b") as hosts:
-            address = b"{_JOB_ADDRESS}" if has_own_network else b"127.0.0.1"
+            address = b"{_JOB_ADDRESS}" if networks else b"127.0.0.1"
             content = (b"\\n" + hosts.read()).replace(b"\\nhost-gateway\\t", b"\\n%b\\t" % address)[1:]
             hosts.seek(0)
             hosts.write(content)
@@ -86,7 +92,8 @@ json.dump(container, sys.stdout)
 
 A privileged container asks for a writable /sys, and would not start because the job's is read-only. Podman 4.3 writes
 the `host-gateway` of `--add-host` to /etc/hosts in place of an address. A container that asks for higher limits or a
-lower OOM score than the job has would not start either, so it gets the job's.
+lower OOM score than the job has would not start either, so it gets the job's. As with Docker, any user can listen on a
+low port of the container's own network, and /.dockerenv exists. For the options of a tmpfs, see container_settings.py.
 """
 
 
@@ -138,6 +145,7 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
         },
     }
     hook = {"path": sys.executable, "args": [sys.executable, "-I", "-S", "-c", _CONTAINER_HOOK]}
+    (runtime_dir / "dockerenv").touch()
     (runtime_dir / "hooks").mkdir()
     (runtime_dir / "hooks/container.json").write_text(
         json.dumps({"version": "1.0.0", "hook": hook, "when": {"always": True}, "stages": ["precreate"]}),

@@ -17,9 +17,27 @@ def correct_settings(body: bytes, api: PodmanApi) -> bytes:
         if host := settings.get("HostConfig"):  # a commit has none
             _correct_host(host, api)
             _correct_health_check(settings.get("Healthcheck") or {}, api)
+            _add_hostname_alias(settings)
     except (ValueError, TypeError, AttributeError, LookupError):  # Podman reports an invalid request
         return body
     return json.dumps(settings).encode()
+
+
+def _add_hostname_alias(settings: dict[str, Any]) -> None:
+    """Docker resolves the hostname of a container in the networks that a user has created."""
+    endpoints = (settings.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
+    for network, endpoint in endpoints.items():
+        if settings.get("Hostname") and endpoint and not re.fullmatch("default|bridge|host|none|container:.*", network):
+            endpoint["Aliases"] = list(dict.fromkeys((*(endpoint.get("Aliases") or ()), settings["Hostname"])))
+
+
+def _hide_tmpfs_options(text: str) -> str:
+    """Append the options that Podman rejects to the size, which it does not check. The engine's hook separates them."""
+    options = text.split(",")
+    if not (hidden := [option for option in options if re.fullmatch(r"(uid|gid|nr_inodes)=\w+|noatime", option)]):
+        return text
+    size = next((option for option in options if option.startswith("size=")), "size=50%")  # the kernel's default
+    return ",".join((";".join((size, *hidden)), *(option for option in options if option not in (size, *hidden))))
 
 
 def _correct_health_check(check: dict[str, Any], api: PodmanApi) -> None:
@@ -29,6 +47,8 @@ def _correct_health_check(check: dict[str, Any], api: PodmanApi) -> None:
 
 
 def _correct_host(host: dict[str, Any], api: PodmanApi) -> None:
+    if host.get("Tmpfs"):
+        host["Tmpfs"] = {path: _hide_tmpfs_options(options) for path, options in host["Tmpfs"].items()}
     if host.get("IpcMode") == "host":
         host["ShmSize"] = 0  # Docker ignores it
     if (host.get("LogConfig") or {}).get("Type") == "local":
