@@ -212,6 +212,11 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("cd ci; docker compose up c"), ""),
         (run("cd ci; docker compose up d"), "init process"),
         (run("docker run --init app"), "init process"),
+        (run('ID="$((BASE + 1000000))"; docker run -u "${ID}" app'), "user ID 1000000"),
+        (run("export ID=1000 SIZE=1000000; docker run -u $ID app $SIZE"), ""),
+        (run("docker network create public; docker network create private"), "network name private"),
+        (run("docker ps -qf 'name=^/web$'"), "matches nothing"),
+        (run("docker update --restart no web"), "docker update is not"),
         (run("docker build --check ."), "cannot check"),
         (run("cd web && docker compose up --wait"), "Dockerfile with --link"),
         (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile with --link"),
@@ -242,6 +247,31 @@ def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, pr
     }
     problems = predict(steps, job_engine_remedy="", has_docker_plugin=lambda _: True, **facts)
     assert [problem in found for found in problems] == [True] * bool(problem), problems
+
+
+@pytest.mark.parametrize(
+    ("lines", "problem", "needs_compose"),
+    [
+        ("COPY --chmod=+x a /", "symbolic --chmod", False),
+        ("RUN cat >/a <<END\ntext\nEND", "here-documents", False),
+        ("ENV A=${B#v}", "variable modifier", False),
+        ("COPY a /app/a\nRUN --mount=type=cache,target=/app true", "target of a RUN mount", True),
+        ("RUN --mount=type=tmpfs,target=/tmp true", "target of a RUN mount", True),
+        ("VOLUME /data\nRUN chown 1 /data", "VOLUME", True),
+        ("ARG A=1\nFROM base\nRUN echo $A", "ARG of a parent", True),
+        ("FROM alpine\nRUN --mount=from=base,target=/m true", "cached stage", True),
+        ("FROM ${STAGE:-base}", "named by a variable", True),
+        ("RUN --mount=type=cache,target=/c ls /c ${B#v}\nCOPY --chmod=755 a /cd\nFROM ${A:-debian}", "", False),
+    ],
+)
+def test_reports_what_podman_builds_differently(
+    predict: Predict, tmp_path: Path, lines: str, problem: str, needs_compose: bool
+) -> None:
+    (tmp_path / "uv/Dockerfile").write_text(f"FROM alpine AS base\n{lines}")
+    facts = {"podman_version": (4, 3, 1), "job_engine_remedy": "", "has_docker_plugin": lambda _: True}
+    problems = predict(run("cd uv; docker compose build"), **facts)
+    assert [problem in found for found in problems] == [True] * bool(problem), problems
+    assert predict(run("docker build uv"), **facts) == ([] if needs_compose else problems)
 
 
 def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:

@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Final
 
 from coterie.local.prediction.compose_builds import ComposeService, list_compose_services
+from coterie.local.prediction.dockerfile_limits import BUILD_FIRST, find_dockerfile_limits
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
@@ -19,11 +20,11 @@ from coterie_protocols.errors import UserError
 BUILD_CHARS_MAX: Final = 8192
 """A build with longer arguments is not inspected, because parsing them takes quadratic time."""
 _USE_DOCKER: Final = "use a machine with Docker and `isolation: host`"
-_COMMANDS: Final = (("pause",), ("top",), ("compose", "pause"), ("compose", "top"), ("swarm", "init"))
+_COMMANDS: Final = (("pause",), ("top",), ("update",), ("compose", "pause"), ("compose", "top"), ("swarm", "init"))
 """The other commands of Swarm are left out, because workflows use them to deploy to another daemon."""
-_HEREDOC: Final = re.compile(r"^[ \t]*(?:RUN|COPY|ADD)[ \t]+(?:--\S+[ \t]+)*<<-?[\"']?\w", re.I | re.M)
+_RESERVED_NETWORKS: Final = ("container", "ns", "podman", "private", "slirp4netns")
+_UNMATCHED_FILTER: Final = re.compile(r"(?:--filter=)?(?:name=\^/(?!\?).*|ancestor=[^/]*)")
 _RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
-_HEREDOC_PODMAN: Final = (4, 8)
 _NEWER_FLAGS: Final = (
     ("a relative mount target", rb"""RUN %b["']?[^/$"']""" % MOUNT_TARGET, (4, 4)),
     ("RUN --network", rb"RUN --network=", (4, 5)),
@@ -35,10 +36,11 @@ _NEWER_FLAGS: Final = (
     ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", (6, 0)),
 )
 """Flags in Dockerfiles, with the first Podman that has each. Source: Buildah's CHANGELOG.md."""
-_BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts")
+_BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_inline")
 _NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
 _IMAGE_USER: Final = re.compile(r"^[ \t]*USER[ \t]+(\d{4,10})\b", re.I | re.M)
-_NUMERIC_USER: Final = re.compile(r" (?:-u ?|--user[ =])(\d{4,10})\b")
+_USER: Final = re.compile(r" (?:-u ?|--user[ =])(?:\$\{?(\w+)|([\d:]+))")
+_HIGH_ID: Final = re.compile(r"\b\d{4,10}\b")
 _OWN_USER: Final = re.compile(r"(?:^| )(?:-u ?|--user[ =])\$(?:\(\)|\{?UID\b)")
 """The words of a command have `$()` in place of `$(id -u)`."""
 _BIND_MOUNT: Final = re.compile(r"(?:^| )(?:(?:-v ?|--volume[ =])[$./~]\S*(?<!:ro)(?!\S)|--mount[ =]\S*type=bind)")
@@ -57,13 +59,21 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
     elif words[:1] == ("compose",):
         for service in list_compose_services(words[1:], call.directory, files):
             yield from _inspect_service(service, machine)
+    elif words[:2] == ("network", "create"):
+        for name in filter(words.__contains__, _RESERVED_NETWORKS):
+            yield Obstacle("tool", f"Podman reserves the network name {name}", "give the network another name")
+    elif words[:1] in (("ps",), ("ls",)):
+        if any(map(_UNMATCHED_FILTER.fullmatch, words)) and () < machine.podman_version < (4, 4):
+            problem = "a filter of docker ps matches nothing with this Podman"
+            yield Obstacle("tool", problem, "filter by a label, or by name=^NAME$", is_conditional=True)
     elif words[:1] in (("run",), ("create",)):
         text = " ".join(words)[:BUILD_CHARS_MAX]
         if not machine.runs_as_root and _OWN_USER.search(text) and _BIND_MOUNT.search(text):
             problem = "a container with --user $(id -u) cannot write to the subdirectories of a bind mount"
             fix = "remove --user on this machine, where a container's root is the user of the steps"
             yield Obstacle("sandbox", problem, fix, is_conditional=True)
-        yield from _inspect_users(_NUMERIC_USER.findall(text), machine)
+        users = {literal or call.variables.get(name, "")[:BUILD_CHARS_MAX] for name, literal in _USER.findall(text)}
+        yield from _inspect_users(_HIGH_ID.findall(" ".join(users)), machine)
         if "--init" in words and not machine.has_container_init:
             yield _NO_INIT
         if "--pid=host" in words or ("--pid", "host") in pairwise(words):
@@ -78,11 +88,10 @@ def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
 
 def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obstacle]:
     for obstacle in _inspect_syntax(service.dockerfile, machine, is_compose=True):
-        yield replace(obstacle, is_conditional=service.may_skip_build)
+        yield replace(obstacle, is_conditional=obstacle.is_conditional or service.may_skip_build)
     for key in filter(service.build.get, _BUILDKIT_KEYS):
-        fix = "build the image with `docker build` first, under the name in the service's `image`"
         yield Obstacle(
-            "tool", f"Compose cannot build with `{key}` in the job's own engine", fix, service.may_skip_build
+            "tool", f"Compose cannot build with `{key}` in the job's own engine", BUILD_FIRST, service.may_skip_build
         )
     if service.settings.get("init") == "true" and not machine.has_container_init:
         yield _NO_INIT
@@ -93,11 +102,8 @@ def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obst
 
 
 def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> Iterator[Obstacle]:
-    if _HEREDOC.search(dockerfile) and () < machine.podman_version < _HEREDOC_PODMAN:
-        yield Obstacle(
-            "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
-        )
     content = dockerfile.encode(errors="replace")
+    yield from find_dockerfile_limits(content, machine.podman_version, is_compose=is_compose)
     adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, has_platform=False, marks_targets=True)[0])
     original = list_flags(content) if is_compose else []
     for name, pattern, version in _NEWER_FLAGS:
@@ -116,7 +122,7 @@ def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> I
 
 def _inspect_users(ids: Sequence[str], machine: Machine) -> Iterator[Obstacle]:
     if ids and (highest := max(map(int, ids))) > machine.subordinate_id_count:
-        problem = f"containers cannot have the user ID {highest}"
+        problem = f"containers cannot have the user ID {highest} or a higher one"
         yield Obstacle("sandbox", problem, MORE_IDS_REMEDY, is_conditional=True)
 
 

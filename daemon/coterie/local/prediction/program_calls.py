@@ -4,9 +4,9 @@ import json
 import os
 import re
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import dropwhile
 from pathlib import Path
 from typing import Final
@@ -42,7 +42,7 @@ class ProgramCall:
     """A program and its arguments. `user` is the one that `sudo` selects, or empty without `sudo`.
 
     `is_conditional` and `may_fail` are as in `ShellCommand`, and include those of the step. The working `directory` is
-    relative to the workspace.
+    relative to the workspace. `variables` are those of the `Script` that makes the call.
     """
 
     program: str
@@ -51,6 +51,7 @@ class ProgramCall:
     may_fail: bool
     user: str = ""
     directory: str = "."
+    variables: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
 
 
 class RepositoryFiles:
@@ -113,7 +114,7 @@ class _CallFinder:
             for call in self._unwrap(command.words, context):
                 if call.program in ("cd", "pushd") and call.arguments:
                     directory = _join(directory, call.arguments[-1])[:DIRECTORY_CHARS_MAX]
-                yield replace(call, directory=directory)
+                yield replace(call, directory=directory, variables=script.variables)
                 yield from self._follow(call, directory)
 
     def _unwrap(self, words: Sequence[str], context: ProgramCall) -> Iterator[ProgramCall]:

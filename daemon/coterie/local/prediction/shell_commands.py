@@ -41,6 +41,8 @@ class Script:
 
     commands: list[ShellCommand] = field(default_factory=list[ShellCommand])
     functions: set[str] = field(default_factory=set[str])
+    variables: dict[str, str] = field(default_factory=dict[str, str])
+    """The last value that each variable is assigned, without expansion."""
 
 
 def parse_script(text: str) -> Script:
@@ -151,6 +153,9 @@ class _Parser:
             self._words = []
 
     def _handle_word(self, word: str) -> None:
+        if self._words[:1] in ([], ["export"], ["local"], ["readonly"]) and _ASSIGNMENT.match(word):
+            name, _, value = word.partition("=")
+            self._script.variables[name] = value
         if self._words == ["function"]:
             self._script.functions.add(word)
             self._words, self._awaits_function = [], True
