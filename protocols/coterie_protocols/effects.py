@@ -342,6 +342,13 @@ class ReplaceLog:
 
 
 @dataclass(frozen=True, slots=True)
+class OpDropped:
+    """Log that an op that no request waits for was not written, because members could not decode it."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Prune:
     """Persist the applied checkpoints, and delete stored events below the horizon unless they must be retained."""
 
@@ -381,6 +388,7 @@ Effect = (
     | StageEvent
     | DiscardStagedEvents
     | ReplaceLog
+    | OpDropped
     | Prune
     | ViewChanged
 )

@@ -57,6 +57,10 @@ class InvalidWorkflow(UserError):
     exit_code = 65
 
 
+class UnwritableEvent(UserError, ValueError):
+    """An event was not written, because members could not decode it."""
+
+
 class TryLater(UserError):
     """The request is valid, but cannot be served now because of a lack of capacity or connectivity."""
 

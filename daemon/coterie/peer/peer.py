@@ -44,6 +44,7 @@ from coterie_protocols.effects import (
     KeepPlan,
     LocalPeerRemoved,
     MembershipRejected,
+    OpDropped,
     Prune,
     RememberAddresses,
     ReplaceLog,
@@ -333,6 +334,8 @@ class Peer:
                 self._drain(effect)
             case Reply():
                 self._requests.resolve(effect)
+            case OpDropped():
+                log.error("dropped an op that members could not decode", reason=effect.reason)
             case Prune():
                 self._nursery.start_soon(self.history.prune)
             case ViewChanged():

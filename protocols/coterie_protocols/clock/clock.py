@@ -19,6 +19,7 @@ from coterie_protocols.clock.event import (
     ShortFrontier,
     Tip,
     create_signed_event,
+    decode_event_untrusted,
     shorten_frontier,
 )
 from coterie_protocols.clock.event_graph import EmptyEventReader as EmptyEventReader
@@ -28,11 +29,12 @@ from coterie_protocols.clock.event_validation import LAMPORT_GAP_MAX as LAMPORT_
 from coterie_protocols.clock.event_validation import can_accept_without_parents, validate_event
 from coterie_protocols.clock.horizon import has_permanent_op
 from coterie_protocols.clock.horizon_parts import iter_checkpoints
+from coterie_protocols.clock.op_limits import require_known
 from coterie_protocols.clock.ops import Checkpoint, Genesis, Join, Op
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot, snapshot_to_horizon
 from coterie_protocols.clock.pending import PendingPool
 from coterie_protocols.encoding import Cid, encode_link, get_event_digest
-from coterie_protocols.errors import BadMessage
+from coterie_protocols.errors import BadMessage, UnwritableEvent
 from coterie_protocols.identity import PeerId, SigningKey
 
 RECENT_MAX: Final = 8192
@@ -362,8 +364,9 @@ class Clock(EventGraph):
     ) -> Event:
         """Create, sign and insert the next event of `key`, with the newest heads as parents.
 
-        `required_parents` lists at most PARENTS_MAX events that must be among the parents. Raise ValueError if the
-        event is too large.
+        `required_parents` lists at most PARENTS_MAX events that must be among the parents. The event is read from its
+        bytes, so that its author applies exactly what other members do. If that fails, raise UnwritableEvent and leave
+        the clock unchanged.
         """
         tip = self._tips.get(key.peer_id)
         if tip is None:
@@ -371,16 +374,21 @@ class Clock(EventGraph):
         parents = self._choose_parents(required_parents)
         prev = cast(Header, self.header(tip.cid))
         lamport = 1 + max(prev.lamport, *(head.lamport for head in parents))
-        event = create_signed_event(
-            key,
-            coterie=self.coterie,
-            seq=tip.seq + 1,
-            prev=tip.cid,
-            parents=tuple(head.cid for head in parents),
-            lamport=lamport,
-            time_ms=time_ms,
-            ops=ops,
-        )
+        try:
+            signed = create_signed_event(
+                key,
+                coterie=self.coterie,
+                seq=tip.seq + 1,
+                prev=tip.cid,
+                parents=tuple(head.cid for head in parents),
+                lamport=lamport,
+                time_ms=time_ms,
+                ops=ops,
+            )
+            event = decode_event_untrusted(signed.data, verify=False)
+            require_known(event.ops)
+        except (ValueError, BadMessage) as error:
+            raise UnwritableEvent(f"cannot record the change: {error}", "use fewer or shorter values") from error
         self._add(event)
         return event
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
-from coterie_protocols.clock.ops import MS_MAX, OPS_MAX, REASON_CHARS_MAX, Cancel, Claim, Done, Op, Release
+from coterie_protocols.clock.ops import MS_MAX, OPS_MAX, REASON_CHARS_MAX, Cancel, Claim, Done, Op, Release, Unknown
 from coterie_protocols.encoding import decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 
@@ -19,7 +19,7 @@ BATCH_BYTES: Final = 48 * 1024
 
 
 def find_op_error(op: Op) -> str:
-    """Return the reason why other peers would reject an event with this op, or an empty string if it is valid."""
+    """Return the reason why other peers would reject or ignore this op, or an empty string if it is valid."""
     try:
         data = encode(op_to_value(op))
     except ValueError:
@@ -27,10 +27,17 @@ def find_op_error(op: Op) -> str:
     if len(data) > OP_BYTES_MAX:
         return f"its encoded size is {len(data)} bytes; the limit is {OP_BYTES_MAX}"
     try:
-        parse_op_untrusted(decode_value_untrusted(data, OP_BYTES_MAX))
+        require_known([parse_op_untrusted(decode_value_untrusted(data, OP_BYTES_MAX))])
     except BadMessage as error:
         return str(error)
     return ""
+
+
+def require_known(decoded: Iterable[Op]) -> None:
+    """Raise BadMessage if one of this peer's own ops was decoded as `Unknown`, which means that it is malformed."""
+    for op in decoded:
+        if isinstance(op, Unknown):
+            raise BadMessage(f"{op.kind}: a field is invalid or too long")
 
 
 def fit_to_limits(op: Op) -> Op:
@@ -78,6 +85,14 @@ def _replace_with_failure(op: Done, error: str) -> Done:
     return replace(failure, artifacts=(), caches=()) if find_op_error(failure) else failure
 
 
+def _measure(op: Op) -> int:
+    """Return an op's encoded size. One that cannot be encoded fills a batch, which the clock then refuses."""
+    try:
+        return len(encode(op_to_value(op)))
+    except ValueError:
+        return BATCH_BYTES
+
+
 def batch_ops(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
     """Group ops into as few events as possible.
 
@@ -86,7 +101,7 @@ def batch_ops(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
     batch: list[Op] = []
     size = claims = 0
     for op in map(fit_to_limits, ops):
-        op_bytes, op_claims = len(encode(op_to_value(op))), int(isinstance(op, Claim))
+        op_bytes, op_claims = _measure(op), int(isinstance(op, Claim))
         if batch and (len(batch) == OPS_MAX or size + op_bytes > BATCH_BYTES or claims + op_claims > 1):
             yield tuple(batch)
             batch, size, claims = [], 0, 0

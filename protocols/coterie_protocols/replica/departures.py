@@ -38,5 +38,5 @@ class Departures:
             header = departure.header
             op = replace(departure.op, seq=header.seq, last=header.cid, retroactive=False)
             if peer not in self.simulate(op, self.me).find_unconfirmed_departures():
-                self.event_log.write_event((op,), reaction, required_parents=(header.cid,))
+                self.event_log.write((op,), reaction, required_parents=(header.cid,))
         self._reviewed = self.state.authority

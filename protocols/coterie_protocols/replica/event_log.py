@@ -13,8 +13,9 @@ from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.clock.op_limits import batch_ops
 from coterie_protocols.clock.ops import AdminOp, Op, Register, Unregister
 from coterie_protocols.clock.transitions import Observe
-from coterie_protocols.effects import Save, ViewChanged
+from coterie_protocols.effects import OpDropped, Save, ViewChanged
 from coterie_protocols.encoding import Cid, compute_event_cid, event_cid_from_digest
+from coterie_protocols.errors import UnwritableEvent
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
@@ -73,13 +74,20 @@ class EventLog:
             self._accept(inserted, reaction)
             reaction.received.append(inserted)
 
-    def write(self, ops: Iterable[Op], reaction: Reaction) -> None:
-        """Write the ops in as few events as possible."""
+    def write(self, ops: Iterable[Op], reaction: Reaction, required_parents: Collection[Cid] = ()) -> None:
+        """Write the ops in as few events as possible. Drop and report those that members could not decode."""
         for batch in batch_ops(ops):
-            self.write_event(batch, reaction)
+            try:
+                self.write_event(batch, reaction, required_parents)
+            except UnwritableEvent as error:
+                if len(batch) == 1:
+                    reaction.effects.append(OpDropped(error.message))
+                else:
+                    for op in batch:
+                        self.write((op,), reaction, required_parents)
 
     def write_event(self, ops: tuple[Op, ...], reaction: Reaction, required_parents: Collection[Cid] = ()) -> Event:
-        """Write one event and add it to the next announcement. Its parents always include `required_parents`."""
+        """Write one event with `required_parents` among its parents, and announce it. May raise UnwritableEvent."""
         event = self.write_unannounced(ops, reaction, required_parents)
         self._announcer.add_event(event.data)
         return event

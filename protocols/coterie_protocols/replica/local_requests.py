@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final, assert_never
 
 from coterie_protocols.clock.event import PARENTS_MAX, Event
-from coterie_protocols.clock.op_limits import batch_ops, find_op_error, truncate_reason
+from coterie_protocols.clock.op_limits import batch_ops, find_op_error, fit_to_limits, truncate_reason
 from coterie_protocols.clock.ops import (
     MS_MAX,
     RULES_V3,
@@ -60,7 +60,7 @@ from coterie_protocols.stimuli import (
 QUEUED_REQUESTS_MAX: Final = 256
 
 RequestOp = Submit | Cancel | Register | Unregister | Note
-LocalRequest = (
+UserRequest = (
     RunSubmitted
     | RunCancelled
     | ApprovalDecided
@@ -68,11 +68,11 @@ LocalRequest = (
     | NoteWritten
     | TransitionsObserved
     | WorkerWaiting
-    | TaskEnded
     | MemberRequest
     | DrainRequested
     | VotersChosen
 )
+LocalRequest = UserRequest | TaskEnded
 
 
 class LocalRequests:
@@ -121,6 +121,12 @@ class LocalRequests:
         if isinstance(request, TaskEnded):
             reaction.ops += self._scheduler.on_task_ended(self._reserve_combinations(request))
             return
+        try:
+            self._record(request, reaction)
+        except UserError as error:
+            reaction.effects.append(Reply(request.request, None, error))
+
+    def _record(self, request: UserRequest, reaction: Reaction) -> None:
         if isinstance(request, ApprovalDecided):
             self._record_approval(request, reaction)
             return
@@ -142,11 +148,7 @@ class LocalRequests:
         op = _build_op(request, self._state)
         if isinstance(op, Submit):
             op = self._finalizer.apply_rules(op, reaction.now.wall_ms)
-        try:
-            self._check(op)
-        except UserError as error:
-            reaction.effects.append(Reply(request.request, None, error))
-            return
+        self._check(op)
         ops: tuple[Op, ...] = (op,)
         if isinstance(op, Submit) and op.trigger_key is not None:
             if (
@@ -175,13 +177,9 @@ class LocalRequests:
             replace(op, forge_order=replace(op.forge_order or ForgeOrder(), lacks_quorum=lacks_quorum))
             for op in request.runs
         ]
-        try:
-            parents = self._find_parent_events(request.transitions)
-            for op in (*(self._finalizer.apply_rules(op, now.wall_ms) for op in runs), *observation):
-                self._check(op)
-        except UserError as error:
-            reaction.effects.append(Reply(request.request, None, error))
-            return
+        parents = self._find_parent_events(request.transitions)
+        for op in (*(self._finalizer.apply_rules(op, now.wall_ms) for op in runs), *observation):
+            self._check(op)
         while len(parents) > PARENTS_MAX:
             self._event_log.write_witness(parents[:PARENTS_MAX], reaction)
             parents = parents[PARENTS_MAX:]
@@ -224,14 +222,11 @@ class LocalRequests:
 
     def _record_approval(self, request: ApprovalDecided, reaction: Reaction) -> None:
         """Claim a task that is waiting for approval, either to run its job or to record the rejection."""
-        try:
-            if request.person is not None:
-                self._versions.require_voucher()
-            claim = self._scheduler.claimer.approve(request)
-        except UserError as error:
-            reaction.effects.append(Reply(request.request, None, error))
-            return
-        self._event_log.write_event((claim,), reaction)
+        if request.person is not None:
+            self._versions.require_voucher()
+            _require_valid(Cancel(request.run, "", person=request.person))  # the result must be able to name the person
+        claim = self._scheduler.claimer.approve(request)
+        self._event_log.write_event((fit_to_limits(claim),), reaction)
         run = self._state.run(request.run)
         own_claim = None if run is None else run.get_task_state(request.task, self._state.authority).claim
         if request.reject and own_claim is not None:

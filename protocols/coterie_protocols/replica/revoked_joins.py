@@ -51,7 +51,7 @@ class RevokedJoins:
             seq, last = (0, None) if is_old else (tip.seq, tip.cid)
             reason = "its invitation had been revoked before it joined"
             parents = () if last is None else (last,)
-            self._event_log.write_event((Remove(peer, seq, last, reason),), reaction, required_parents=parents)
+            self._event_log.write((Remove(peer, seq, last, reason),), reaction, required_parents=parents)
         self._since = None
 
     def deadline(self) -> float:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.clock.ops import Cancel, RunId, Submit, TriggerKey
+from coterie_protocols.clock.ops import OPS_MAX, Cancel, RunId, Submit, TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
@@ -201,9 +201,10 @@ class WorkflowStarter:
         """Yield ops that cancel unfinished scheduled runs that a new one replaces, if `overlap` is `cancel`."""
         registration = self.state.registrations.get(submit.trigger_key.workflow) if submit.trigger_key else None
         if registration is not None and registration.op.overlap == "cancel" and submit.event == SCHEDULE:
-            for run in self._get_scheduled_runs(registration.op.name):
-                if run.get_ended_ms(self.state.authority) is None:
-                    yield Cancel(run.id, "superseded by the next scheduled run")
+            runs = self._get_scheduled_runs(registration.op.name)
+            unfinished = [run for run in runs if run.get_ended_ms(self.state.authority) is None]
+            for run in unfinished[-(OPS_MAX - 1) :]:  # they share the submission's event; the next run cancels the rest
+                yield Cancel(run.id, "superseded by the next scheduled run")
 
     def dismiss(self, trigger_key: TriggerKey) -> None:
         """Drop a trigger that the workflow's filters exclude."""

@@ -16,7 +16,7 @@ from coterie_protocols.clock.ops import (
     TaskSpec,
     TriggerKey,
 )
-from coterie_protocols.effects import Effect, Reply, StartTask
+from coterie_protocols.effects import Effect, Reply, Save, StartTask
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_approval, get_gate
 from coterie_protocols.scheduling.run import Run
@@ -200,3 +200,14 @@ def test_a_gate_cancels_an_older_one_only_once_its_condition_holds(is_condition_
     stage = ReplicaHarness(pen, 2)
     status = stage.replica.runs.get_task(get_run(stage, older), "deploy (...)").status
     assert status == ("cancelled" if is_condition_true else None)
+
+
+def test_a_gate_can_need_more_results_than_a_claim_can_list() -> None:
+    pen, ids = make_coterie(2), [f"{number:080}" for number in range(480)]
+    run = submitted(pen, *(spec(id, job="build") for id in ids), gate("build"))
+    for id in ids:
+        claimed = pen.write(1, claim(run, task=id), parents=pen.events[-1:])
+        pen.write(1, done(run, claimed, task=id), parents=[claimed])
+    error, effects = decide(ReplicaHarness(pen, 2), run)
+    assert error is None
+    assert of(effects, Save)

@@ -467,3 +467,11 @@ def test_stored_lead_counts_until_a_trusted_reading_or_for_a_day() -> None:
     assert [clocks.compute_lead_ms(T0, 0.0, lambda _, it=it: it) for it in (False, True, False)] == [lead_ms, 0, 0]
     clocks.restore_lead(lead_ms, 0.0)
     assert clocks.compute_lead_ms(T0, READING_AGE_S_MAX, lambda _: False) == 0
+
+
+def test_a_backlog_is_cancelled_in_events_that_members_can_decode() -> None:
+    stage = make_harness(register())
+    for _ in range(70):
+        launch(stage, stage.wait(60.0))
+    stage.handle(RegistrationChanged(1, register(overlap="cancel")))
+    assert [len(stage.written(launch(stage, stage.wait(60.0)), Cancel)) for _ in range(2)] == [63, 8]

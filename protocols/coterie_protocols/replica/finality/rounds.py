@@ -149,7 +149,7 @@ class Rounds:
         previous = [] if election.previous is None else [election.previous.header]
         observed = filter(None, map(self._clock.header, value.events)) if isinstance(value, Confirmation) else ()
         parents = {header.cid: None for header in (*previous, *observed) if not self._clock.horizon.covers(header)}
-        self._event_log.write_event((op,), reaction, parents)
+        self._event_log.write((op,), reaction, parents)
 
     def _is_open(self, current: Round) -> bool:
         election = self._quorum.get_election(current.election.slot.sequence)
