@@ -84,6 +84,7 @@ from coterie.runner.runner import LocalRunner, TaskServices
 from coterie.runner.spare_preparer import SparePreparer
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
+from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
@@ -229,14 +230,17 @@ def build_services(
         people=people,
     )
     port = _build_metrics_port(settings, daemon)
-    background_tasks: list[BackgroundTask] = [
-        blob_fetcher.run,
+    # After a failure in the main loop, the replica may be ahead of its store, so the daemon must stop.
+    essential: list[BackgroundTask] = [
         components.checks.run,
+        partial(peer.run, network, blob_fetcher, runner, launcher),
+    ]
+    restartable: list[BackgroundTask] = [
+        blob_fetcher.run,
         collector.run,
         _build_spare_preparer(components, inventory).run,
         job_api.run,
         paused_jobs.run,
-        partial(peer.run, network, blob_fetcher, runner, launcher),
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
         older_releases.run,
         SecretResealer(peer, components.blobs, key).run,
@@ -251,7 +255,7 @@ def build_services(
         reporting.run,
         *([port.run] if port is not None else ()),
     ]
-    return RunningServices(daemon, services, background_tasks)
+    return RunningServices(daemon, services, [*essential, *(partial(keep_running, task) for task in restartable)])
 
 
 def _build_repository_settings(settings: Settings, app: AppKey | None) -> RepositorySettings:

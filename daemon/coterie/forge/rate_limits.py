@@ -95,7 +95,7 @@ class RateLimiter:
         limit, remaining = headers.get("x-ratelimit-limit", ""), headers.get("x-ratelimit-remaining", "")
         reset_s = _compute_reset_delay(headers)
         if limit.isdigit() and remaining.isdigit() and reset_s is not None:
-            self.buckets[name] = Bucket(int(limit), int(remaining), now + reset_s)
+            self.buckets[name] = Bucket(int(limit), int(remaining), now + min(reset_s, WAIT_S_MAX))
 
     def _get_refill_time(self, name: str) -> float:
         bucket = self.buckets.get(name)

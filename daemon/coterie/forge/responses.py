@@ -51,7 +51,7 @@ class ApiResponse:
         """Parse the body as JSON, or return None if it is empty. Raise ApiError if it is invalid."""
         try:
             return json.loads(self.body) if self.body.strip() else None
-        except ValueError:
+        except (ValueError, RecursionError):
             raise self.build_format_error() from None
 
     def json_object(self) -> dict[str, Any]:
@@ -171,7 +171,7 @@ def extract_error_message(response: ApiResponse) -> str:
     """Return the server's error message and the errors that it lists, or an empty string if there are none."""
     try:
         document = json.loads(response.body)
-    except ValueError:
+    except (ValueError, RecursionError):
         return ""
     if not isinstance(document, dict):
         return ""

@@ -20,6 +20,7 @@ from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import Logs, Runner
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import describe_full_disk
+from coterie.system.error_boundaries import INTERNAL_ERROR_MESSAGE
 from coterie.system.exception_groups import find_user_error, flatten_exceptions, unwrap_single
 from coterie_protocols.clock.ops import Artifact, RunId
 from coterie_protocols.effects import StartTask, StopTask
@@ -36,7 +37,6 @@ from coterie_protocols.workflow.sealed_secrets import NotARecipient
 
 RETURN_S_MAX: Final = 30.0
 """How long to wait for disconnected members, one of which may have an artifact that a job needs."""
-INTERNAL_ERROR_MESSAGE: Final = "internal error in the peer ({}); see its log for details"
 """The failure reason for an internal error.
 
 It includes only the exception type, because the result is replicated permanently and an exception message may contain

@@ -25,6 +25,7 @@ from coterie.retention.eviction import (
 )
 from coterie.retention.inventory import BlobListing, Inventory
 from coterie.system.changes import ChangeNotifier
+from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
@@ -120,7 +121,8 @@ class BlobCollector:
 
     async def _log_errors(self, operation: Callable[[], Awaitable[object]]) -> None:
         try:
-            await operation()
+            with contain_errors():
+                await operation()
         except UserError as error:
             log.warning("cannot delete the files of old runs", reason=error.message, remedy=error.hint)
 

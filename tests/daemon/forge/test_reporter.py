@@ -243,3 +243,13 @@ async def test_a_run_for_a_tag_does_not_hide_the_failure_on_the_branch(tmp_path,
     async with run_reporter(ServiceHarness(tmp_path, history), sender):
         await trio.sleep(60)
     assert {states["coterie: ci.yml / t"] for *_, states in sender.reports} == {"failure"}
+
+
+async def test_an_unexpected_error_fails_only_one_attempt(tmp_path, autojump_clock):
+    history, run = make_pushed_run(tmp_path)
+    sender = FakeSender(RecursionError())
+    async with run_reporter(ServiceHarness(tmp_path, history), sender) as reporter:
+        await trio.sleep(20)
+        assert "internal error in the peer (RecursionError)" in reporter.problems[run]
+        await trio.sleep(3600)
+    assert (reporter.problems, len(sender.reports)) == ({}, 1)

@@ -26,6 +26,7 @@ from coterie.forge.reporting.wanted import RunViews, WantedStatuses, compute_wan
 from coterie.forge.responses import ApiError, RateLimited
 from coterie.peer.peer import Peer
 from coterie.system.changes import ChangeNotifier, Watcher
+from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.run import Run
@@ -102,6 +103,7 @@ class CommitReporter:
 
     async def run(self) -> None:
         """Take part in the election, and report whenever it is this member's turn, until cancelled."""
+        self.is_active, self._attempt = False, None  # a restart has missed changes, so it counts as a takeover
         with self.peer.changes.watch() as changes, self._ticks.watch() as work, self._ticks.watch() as turns:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._reconcile_forever, work)
@@ -253,14 +255,15 @@ class CommitReporter:
     async def _reconcile(self, attempt: Attempt) -> None:
         commit, tracked = attempt.commit, attempt.tracked
         try:
-            if (sender := await self.get_sender(commit)) is None:
-                self._is_failing = True
-                self._reconciler.record_failure(commit, "", trio.current_time())  # the poller reports a missing token
-                return
-            await sender.send(self._build_report(attempt))
-            if self.update_comment is not None and not (attempt.is_deferred or attempt.is_outdated):
-                for run in attempt.wanted.runs:
-                    await self.update_comment(sender.api, run)
+            with contain_errors():
+                if (sender := await self.get_sender(commit)) is None:
+                    self._is_failing = True
+                    self._reconciler.record_failure(commit, "", trio.current_time())  # the poller reports this
+                    return
+                await sender.send(self._build_report(attempt))
+                if self.update_comment is not None and not (attempt.is_deferred or attempt.is_outdated):
+                    for run in attempt.wanted.runs:
+                        await self.update_comment(sender.api, run)
         except UserError as error:
             self._record_error(attempt, error)
         else:
@@ -291,7 +294,7 @@ class CommitReporter:
         if error.message != attempt.tracked.problem:
             log.warning("cannot report statuses", repository=commit.repository, commit=commit.sha, reason=error.message)
         status = error.status if isinstance(error, ApiError) else 0
-        if status in INVALID_REQUEST:
+        if status in INVALID_REQUEST or isinstance(error, InternalError):  # other commits must not wait for this one
             self._reconciler.record_rejection(commit, error.message, now)
             return
         # Without a response, or with one from a proxy, the forge may still process the write.

@@ -25,6 +25,7 @@ from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.forge.write_budget import WriteBudgets
 from coterie.peer.peer import Peer
+from coterie.system.error_boundaries import keep_running
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository
 
@@ -129,9 +130,11 @@ class CommitReportingService:
             self.quotes_output,
         )
         self._reporters.append(reporter)
-        with scope:
-            await reporter.run()
-        self._reporters = [other for other in self._reporters if other is not reporter]
+        try:
+            with scope:
+                await keep_running(reporter.run)
+        finally:
+            self._reporters = [other for other in self._reporters if other is not reporter]
 
     def retry_now(self, repository: Repository) -> None:
         """Report without further delay, because this machine may have a new token for a repository."""

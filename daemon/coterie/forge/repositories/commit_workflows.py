@@ -29,10 +29,10 @@ from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.peer.peer import Peer
-from coterie.peer.running_tasks import INTERNAL_ERROR_MESSAGE
 from coterie.ports.blobs import Blobs
 from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed, explain_os_error
+from coterie.system.error_boundaries import INTERNAL_ERROR_MESSAGE
 from coterie.system.exception_groups import find_user_error, flatten_exceptions, unwrap_single
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.provenance import Provenance

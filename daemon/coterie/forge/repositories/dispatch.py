@@ -24,6 +24,7 @@ from coterie.forge.repositories.repository_sync import RepositorySync, SyncState
 from coterie.forge.repositories.subscription import Subscription, shadows_pull_request
 from coterie.forge.responses import ApiError
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import Person
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
@@ -115,11 +116,13 @@ class Dispatcher:
 
     async def _answer(self, key: str, text: str) -> None:
         try:
-            answer = _RUN + await self._serve(key, text)
+            with contain_errors():
+                try:
+                    answer = _RUN + await self._serve(key, text)
+                except (BadMessage, ValidationError):
+                    answer = f"{_ERROR}the request is malformed"
         except UserError as error:
             answer = _ERROR + format_with_hint(error)
-        except (BadMessage, ValidationError):
-            answer = f"{_ERROR}the request is malformed"
         try:
             await update_notes(self.sync.starter.peer, DISPATCH_TOPIC, {key: answer})
         except UserError as error:

@@ -4,14 +4,9 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-import structlog
-
-from coterie.peer.running_tasks import INTERNAL_ERROR_MESSAGE
-from coterie.system.exception_groups import find_user_error, unwrap_single
+from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
@@ -30,12 +25,13 @@ class Progress:
     def isolate(self) -> Generator[None]:
         """Record an error instead of raising it, so that one ref or pull request does not block the others."""
         try:
-            yield
+            with contain_errors():
+                try:
+                    yield
+                except UserError:
+                    raise
+                except (LookupError, TypeError, ValueError) as error:
+                    message = f"unexpected response from the forge: {error!r}"
+                    raise UserError(message, "check the forge's version") from error
         except UserError as error:
             self.errors.append(error)
-        except (LookupError, TypeError, ValueError) as error:
-            self.errors.append(UserError(f"unexpected response from the forge: {error!r}", "check the forge's version"))
-        except Exception as error:  # anyone can open a pull request, and it would stop each poller in turn
-            log.exception("a sync failed with an internal error")
-            message = INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(error)).__name__)
-            self.errors.append(find_user_error(error) or UserError(message))

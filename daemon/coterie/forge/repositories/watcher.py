@@ -23,6 +23,7 @@ from coterie.forge.repositories.repository_sync import RepositorySync, format_wi
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
 from coterie.source.git.repository_names import build_host_facts, list_repository_names
+from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.transitions import SYNCED_KEY
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
@@ -89,12 +90,13 @@ class RepositoryWatcher:
 
     async def _poll(self, repository_id: str) -> None:
         try:
-            entry = self.entries.get(repository_id)
-            is_missing = entry is not None and not await trio.Path(entry.directory).exists()
-            if entry and is_missing and self._absences.record(repository_id, trio.current_time()):
-                await self._sync.suspend(self.describe(entry))
-            async with self._sync.limit:
-                subscription = await self.subscribe(self.describe(entry)) if entry else None
+            with contain_errors():
+                entry = self.entries.get(repository_id)
+                is_missing = entry is not None and not await trio.Path(entry.directory).exists()
+                if entry and is_missing and self._absences.record(repository_id, trio.current_time()):
+                    await self._sync.suspend(self.describe(entry))
+                async with self._sync.limit:
+                    subscription = await self.subscribe(self.describe(entry)) if entry else None
         except UserError as error:
             self.problems[repository_id] = error.message
             if entry := self.entries.get(repository_id):

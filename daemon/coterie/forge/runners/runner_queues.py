@@ -19,6 +19,7 @@ from coterie.forge.runners.cluster_provisioner import ClusterProvisioner
 from coterie.forge.runners.provider import RunnerProvider
 from coterie.forge.runners.scopes import RunnerConfig
 from coterie.peer.peer import Peer
+from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.errors import MISSING_ROLE_HINT, NotAllowed, UserError
 
 SINGLETON_PREFIX = "github-runners/"
@@ -63,10 +64,11 @@ class RunnerQueues(Collector):
     async def _run_provider(self, name_prefix: str, provider: RunnerProvider) -> None:
         while True:
             try:
-                async with http_client() as http:
-                    await self._check_prerequisites(provider, http)
-                    async with self._duties.hold(SINGLETON_PREFIX + name_prefix):
-                        await provider.run(http)
+                with contain_errors():
+                    async with http_client() as http:
+                        await self._check_prerequisites(provider, http)
+                        async with self._duties.hold(SINGLETON_PREFIX + name_prefix):
+                            await provider.run(http)
             except UserError as error:
                 if provider.problem != error.message:
                     log.warning(

@@ -28,6 +28,7 @@ from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryG
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.peer.peer import Peer
 from coterie.system.changes import Watcher
+from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
@@ -146,6 +147,7 @@ class AddedPoller:
     async def run(self) -> None:
         """Poll the repositories that this machine leads, until cancelled."""
         peer = self.added.peer
+        self._busy.clear()  # a restart has cancelled those polls
         self._started_at = trio.current_time() if any(peer.replica.coterie.repositories) else -inf
         async with trio.open_nursery() as nursery:
             with peer.changes.watch() as self._changes:
@@ -260,14 +262,15 @@ class AddedPoller:
         """Poll repositories that share a host and a token. Return the seconds that the host asks to wait, or 0."""
         versions: dict[str, str] = {}
         try:
-            if batch[0][1].host_type in FORGE_TYPES:
-                api = await self.added.get_api(*batch[0])
-                by_host_id = await fetch_statuses(
-                    api, {entry.host_id: repository.full_name for repository, entry in batch}
-                )
-                statuses = {entry.id: by_host_id[entry.host_id] for _, entry in batch}
-                self.added.record_statuses(statuses)
-                versions = {id_: status.version for id_, status in statuses.items() if status}
+            with contain_errors():
+                if batch[0][1].host_type in FORGE_TYPES:
+                    api = await self.added.get_api(*batch[0])
+                    by_host_id = await fetch_statuses(
+                        api, {entry.host_id: repository.full_name for repository, entry in batch}
+                    )
+                    statuses = {entry.id: by_host_id[entry.host_id] for _, entry in batch}
+                    self.added.record_statuses(statuses)
+                    versions = {id_: status.version for id_, status in statuses.items() if status}
         except UserError as error:
             if is_access_error(error):
                 self.added.clients.discard(parse_host(batch[0][1].location, self.added.clients.environment))
@@ -290,15 +293,16 @@ class AddedPoller:
         """Sync a repository unless it is unchanged at `version`, and publish whether this machine can reach it."""
         is_leader = self.is_leader(repository) if is_leader is None else is_leader
         try:
-            subscription = await self.added.subscribe(repository, entry)
-            self._absences.reset(repository.id)
-            if subscription.repository.state:
-                await self._deactivate(subscription.repository)
-            elif not self.sync.is_current(subscription, version):
-                state = await self.sync.sync(subscription, version=version, is_leader=is_leader, pushers=pushers)
-                if state.fetch_error is not None:
-                    raise state.fetch_error
-            await self.publish(repository, READY)
+            with contain_errors():
+                subscription = await self.added.subscribe(repository, entry)
+                self._absences.reset(repository.id)
+                if subscription.repository.state:
+                    await self._deactivate(subscription.repository)
+                elif not self.sync.is_current(subscription, version):
+                    state = await self.sync.sync(subscription, version=version, is_leader=is_leader, pushers=pushers)
+                    if state.fetch_error is not None:
+                        raise state.fetch_error
+                await self.publish(repository, READY)
         except UserError as error:
             await self._report(repository, error, is_leader)
 

@@ -26,6 +26,7 @@ from coterie.forge.responses import ApiError, RateLimited, is_access_error, is_t
 from coterie.forge.sync.lister import ListRepositories, RepositorySummary
 from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
 from coterie.peer.peer import Peer
+from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import matches_pattern
@@ -141,7 +142,8 @@ class OwnerPoller:
         """
         problem, wait_s, access_errors = "", 0.0, 0
         try:
-            has_failed = not await self._poll_repositories(stall_s)
+            with contain_errors():
+                has_failed = not await self._poll_repositories(stall_s)
         except UserError as error:
             problem, has_failed = format_with_hint(error), is_temporary(error)
             if isinstance(error, RateLimited):

@@ -47,6 +47,7 @@ from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.sandbox.untrusted_files import remove_tree
+from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
@@ -127,7 +128,7 @@ class RepositoryService:
         try:
             async with trio.open_nursery() as nursery:
                 for task in (*(poller.run for poller in self._pollers.values()), self.dispatcher.run, self._listen):
-                    nursery.start_soon(task)
+                    nursery.start_soon(keep_running, task)
         finally:
             await self.clients.aclose()
 

@@ -34,10 +34,11 @@ from coterie.monitoring.notifications.result_changes import (
 )
 from coterie.monitoring.notifications.summarizer import sanitize_line
 from coterie.system.changes import Watcher
+from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.errors import UserError
 from coterie_protocols.replica.replica import Replica
 
 BATCH_WINDOW_S: Final = 5.0
@@ -194,7 +195,8 @@ class Notifier:
 
     async def _deliver(self, message: Notification) -> bool:
         try:
-            await self.send(message)
+            with contain_errors():
+                await self.send(message)
         except UserError as error:
             self.problem, self.problem_ms = error.message, self.wall_ms()
             log.warning("cannot send notification", target=self.display_name, reason=error.message, hint=error.hint)
@@ -207,9 +209,10 @@ class Notifier:
         summaries: list[ChangeSummary] = []
         for change in changes:
             try:
-                summaries.append(await self.summarize(change))
-            except NotFound:
-                log.info("omitting a pruned run from the notification", run=change.run)
+                with contain_errors():
+                    summaries.append(await self.summarize(change))
+            except UserError as error:
+                log.info("omitting a run from the notification", run=change.run, reason=error.message)
         return summaries
 
     async def _record(self, notes: Mapping[str, str]) -> None:

@@ -23,6 +23,7 @@ from coterie.monitoring.notifications.views import (
     TargetView,
 )
 from coterie.peer.peer import Peer
+from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.notes import NOTIFIED_TOPIC_PREFIX
@@ -87,7 +88,7 @@ class NotificationService:
                 log.warning("cannot use notification target", target=target.display_name, reason=str(target.problem))
         async with trio.open_nursery() as nursery:
             for notifier in self._notifiers.values():
-                nursery.start_soon(notifier.run)
+                nursery.start_soon(keep_running, notifier.run)
 
     def status(self) -> NotificationsView:
         """Return the state of all targets and pings."""

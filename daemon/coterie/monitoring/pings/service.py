@@ -17,6 +17,7 @@ from coterie.monitoring.pings.pinger import Pinger
 from coterie.monitoring.pings.requests import Ping
 from coterie.monitoring.pings.schedules import ScheduledRunEvent, ScheduledRunTracker
 from coterie.peer.peer import Peer
+from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
 
@@ -95,13 +96,14 @@ class PingService:
         replica = self._peer.replica
         run, explanation = replica.runs.get(run_event.run), ""
         try:
-            if run is not None and run.origin is not None:
-                change = await self._summarizer.summarize(
-                    ResultChange(build_subject(run.origin), run_event.run, "failed")
-                )
-                names = replica.coterie.name, replica.members.get_name(replica.me)
-                message = build_change_notification(run_event.id, *names, [change], 0, 0)
-                explanation = f"{message.title}\n{message.message}"
+            with contain_errors():
+                if run is not None and run.origin is not None:
+                    change = await self._summarizer.summarize(
+                        ResultChange(build_subject(run.origin), run_event.run, "failed")
+                    )
+                    names = replica.coterie.name, replica.members.get_name(replica.me)
+                    message = build_change_notification(run_event.id, *names, [change], 0, 0)
+                    explanation = f"{message.title}\n{message.message}"
         except UserError as error:
             log.info("sending a failure ping without an explanation", run=run_event.run, reason=error.message)
         pinger.ping(Ping(run_event.event, run_event.workflow, run_event.id, explanation, run_event.duration_ms))
