@@ -76,14 +76,14 @@ def is_too_frequent(cron: str) -> bool:
 
 
 def find_next_time(cron: str, zone: str, after_ms: int) -> int | None:
-    """Return the first time after `after_ms` at which a valid schedule is due, or None. Times are Unix milliseconds."""
+    """Return the first time after `after_ms` at which a schedule is due, or None. Times are Unix milliseconds."""
     return next(
         (time_ms for time_ms in _iterate_times(cron, zone, after_ms, reverse=False) if time_ms > after_ms), None
     )
 
 
 def find_last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_max: int) -> tuple[int, ...]:
-    """Return the latest `times_max` times in (`after_ms`, `until_ms`] at which a valid schedule was due, ascending."""
+    """Return the latest `times_max` times in (`after_ms`, `until_ms`] at which a schedule was due, ascending."""
     times: dict[int, None] = {}
     for time_ms in takewhile(lambda time_ms: time_ms > after_ms, _iterate_times(cron, zone, until_ms, reverse=True)):
         if time_ms <= until_ms:
@@ -96,8 +96,11 @@ def find_last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_ma
 def _iterate_times(cron: str, zone: str, from_ms: int, *, reverse: bool) -> Iterator[int]:
     """Yield the scheduled times forward or backward from `from_ms`.
 
-    The first few times may be on the wrong side of `from_ms`.
+    The first few times may be on the wrong side of `from_ms`. An invalid schedule is never due: a member can register
+    any text, or a time zone that only its own machine knows.
     """
+    if check_schedule(cron, zone) is not None:
+        return
     expression, tz = _normalize(cron), _load_zone(zone)
     if not _is_satisfiable(expression):
         return

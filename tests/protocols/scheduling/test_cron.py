@@ -108,3 +108,9 @@ def test_forward_and_backward_searches_agree(cron: str, zone: str, minutes: int)
 @pytest.mark.parametrize("zone", ["a/" * 900 + "b", "__init__/x", "x" * 300, "Europe", "../x", "a\0"], ids=range(6))
 def test_any_unknown_time_zone_is_reported(zone: str) -> None:
     assert "IANA" in (check_schedule("0 0 * * *", zone) or "")
+
+
+@pytest.mark.parametrize(("cron", "zone"), [("* * * * *", "Mars/Olympus"), ("* * * * *", "\0"), ("* * * * * *", "UTC")])
+def test_an_invalid_schedule_is_never_due(cron: str, zone: str) -> None:
+    assert find_next_time(cron, zone, 0) is None
+    assert find_last_times(cron, zone, 0, 600_000, 1) == ()
