@@ -361,6 +361,7 @@ def describe_pending_work(machine: Machine) -> str | None:
 
 def _raise_logged_exception(_logger: object, _method: str, entry: Mapping[str, object]) -> NoReturn:
     """Fail the simulation for a bug that the daemon would log and survive."""
+    assert "dropped an op" not in str(entry["event"]), entry
     error = sys.exception()
     raise error if error and entry.get("exc_info") else structlog.DropEvent
 
