@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -194,11 +194,13 @@ class DaemonProcess:
         assert result.code == 0, result.stdout + result.stderr
 
     def kill(self) -> None:
-        """Kill the process if it is still running, and wait for it."""
+        """Kill the process if it is still running, and wait for it. Fail if it has survived a bug."""
         if self.process is not None and self.process.poll() is None:
             self.process.kill()
         if self.process is not None:
             self.process.wait()
+            log = self._stderr.read_text(errors="replace") if self._stderr.is_file() else ""
+            assert "failed with an internal error" not in log, log
 
 
 class ThreeDaemonCluster:
@@ -236,18 +238,17 @@ class ThreeDaemonCluster:
 
     def kill(self) -> None:
         """Kill all daemons."""
-        for daemon in self.daemons:
-            daemon.kill()
+        with kill_on_exit(*self.daemons):
+            pass
 
 
 @contextmanager
 def kill_on_exit(*processes: DaemonProcess) -> Generator[None]:
     """Kill the daemons when the context exits."""
-    try:
+    with ExitStack() as stack:
+        for process in reversed(processes):
+            stack.callback(process.kill)
         yield
-    finally:
-        for process in processes:
-            process.kill()
 
 
 def until(fetch: Callable[[], Any], predicate: Callable[[Any], bool], timeout_s: float) -> Any:
