@@ -23,6 +23,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from coterie.runner.job_helpers.engine.api_adapter import ApiAdapter
 from coterie.runner.job_helpers.engine.entry import ENTRY_FILE, describe_entry
 from coterie.runner.job_helpers.engine.health_checks import check_health
 from coterie.runner.job_helpers.engine.podman_api import PodmanApi
@@ -208,8 +209,9 @@ def _serve(podman: str, env: Mapping[str, str]) -> int:
             os.dup2(listener.fileno(), _LISTENER_FD)
             activation = {"LISTEN_FDS": "1", "LISTEN_PID": str(os.getpid())}  # see sd_listen_fds(3)
             os.execve(podman, [podman, "system", "service", "--time=0"], {**env, **activation})
-    waits = RemovalWaits(api)
-    threading.Thread(target=_accept, args=(socket.socket(fileno=_LISTENER_FD), waits), daemon=True).start()
+    waits = RemovalWaits()
+    adapter = ApiAdapter(api, waits)
+    threading.Thread(target=_accept, args=(socket.socket(fileno=_LISTENER_FD), adapter), daemon=True).start()
     with suppress(ConnectionError, HTTPException):  # the service has exited, and its output says why
         for event in api.follow_events():
             waits.record(event)
@@ -219,9 +221,9 @@ def _serve(podman: str, env: Mapping[str, str]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(service, 0)[1])
 
 
-def _accept(listener: socket.socket, waits: RemovalWaits) -> None:
+def _accept(listener: socket.socket, adapter: ApiAdapter) -> None:
     while True:
-        threading.Thread(target=waits.serve, args=(listener.accept()[0],), daemon=True).start()
+        threading.Thread(target=adapter.serve, args=(listener.accept()[0],), daemon=True).start()
 
 
 if __name__ == "__main__":
