@@ -8,6 +8,7 @@ from typing import Final
 
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, list_unserved
 from coterie.formats.humanize import format_names
+from coterie.local.prediction.engine_limits import find_container_limits
 from coterie.local.prediction.job_steps import ReachableStep, build_known_values, list_steps
 from coterie.local.prediction.known_values import UNKNOWN, KnownValues
 from coterie.local.prediction.machine import Machine
@@ -170,6 +171,8 @@ def _inspect_on_machine(
         options = values.render(definition.options)
         if options and UNKNOWN not in options and (problem := machine.check_container_options(options)):
             yield Obstacle("sandbox", problem, machine.job_engine_remedy or "set `container_engine` to podman")
+        if options and machine.is_sandboxed and not machine.job_engine_remedy:
+            yield from find_container_limits(("run", *options.split()), {}, machine)
     in_container = job.container is not None and values.render(job.container.image) != ""
     inspector = StepInspector(machine, root, in_container=in_container)
     for step in steps:

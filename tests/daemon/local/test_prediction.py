@@ -218,6 +218,8 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker ps -qf 'name=^/web$'"), "matches nothing"),
         (run("docker update --restart no web"), "docker update is not"),
         (run("docker build --check ."), "cannot check"),
+        (run("docker run --platform linux/arm64 app"), "no emulator to run arm64"),
+        (run("docker run --platform=linux/amd64 app"), ""),
         (run("cd web && docker compose up --wait"), "Dockerfile with --link"),
         (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile with --link"),
         (run("docker compose --project-directory=web run tool"), "here-documents"),
@@ -272,6 +274,12 @@ def test_reports_what_podman_builds_differently(
     problems = predict(run("cd uv; docker compose build"), **facts)
     assert [problem in found for found in problems] == [True] * bool(problem), problems
     assert predict(run("docker build uv"), **facts) == ([] if needs_compose else problems)
+
+
+def test_the_options_of_a_service_have_the_limits_of_docker_run(predict: Predict) -> None:
+    job = "services: {app: {image: app, options: --link db}}"
+    [problem] = predict(run("true"), job, job_engine_remedy="", _restricted_engine=None)
+    assert "--link is not available" in problem
 
 
 def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import Final
@@ -24,6 +24,8 @@ _COMMANDS: Final = (("pause",), ("top",), ("update",), ("compose", "pause"), ("c
 """The other commands of Swarm are left out, because workflows use them to deploy to another daemon."""
 _RESERVED_NETWORKS: Final = ("container", "ns", "podman", "private", "slirp4netns")
 _UNMATCHED_FILTER: Final = re.compile(r"(?:--filter=)?(?:name=\^/(?!\?).*|ancestor=[^/]*)")
+_INSTALL_EMULATORS: Final = "apt install qemu-user-static"
+_PLATFORM: Final = re.compile(r" --platform[ =](\S+)")
 _RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
 _NEWER_FLAGS: Final = (
     ("a relative mount target", rb"""RUN %b["']?[^/$"']""" % MOUNT_TARGET, (4, 4)),
@@ -67,19 +69,31 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
             problem = "a filter of docker ps matches nothing with this Podman"
             yield Obstacle("tool", problem, "filter by a label, or by name=^NAME$", is_conditional=True)
     elif words[:1] in (("run",), ("create",)):
-        text = " ".join(words)[:BUILD_CHARS_MAX]
-        if not machine.runs_as_root and _OWN_USER.search(text) and _BIND_MOUNT.search(text):
-            problem = "a container with --user $(id -u) cannot write to the subdirectories of a bind mount"
-            fix = "remove --user on this machine, where a container's root is the user of the steps"
-            yield Obstacle("sandbox", problem, fix, is_conditional=True)
-        users = {literal or call.variables.get(name, "")[:BUILD_CHARS_MAX] for name, literal in _USER.findall(text)}
-        yield from _inspect_users(_HIGH_ID.findall(" ".join(users)), machine)
-        if "--init" in words and not machine.has_container_init:
-            yield _NO_INIT
-        if "--pid=host" in words or ("--pid", "host") in pairwise(words):
-            yield _report_missing((words[0], "--pid host"))
-        if any(word.partition("=")[0] == "--link" for word in words):
-            yield _report_missing((words[0], "--link"), "connect the containers with `docker network create`")
+        yield from find_container_limits(words, call.variables, machine)
+
+
+def find_container_limits(words: Sequence[str], variables: Mapping[str, str], machine: Machine) -> Iterator[Obstacle]:
+    """Yield the obstacles of `run` or `create`, which is the first word. `variables` are those of its script."""
+    text = " ".join(words)[:BUILD_CHARS_MAX]
+    if not machine.runs_as_root and _OWN_USER.search(text) and _BIND_MOUNT.search(text):
+        problem = "a container with --user $(id -u) cannot write to the subdirectories of a bind mount"
+        fix = "remove --user on this machine, where a container's root is the user of the steps"
+        yield Obstacle("sandbox", problem, fix, is_conditional=True)
+    users = {literal or variables.get(name, "")[:BUILD_CHARS_MAX] for name, literal in _USER.findall(text)}
+    yield from _inspect_users(_HIGH_ID.findall(" ".join(users)), machine)
+    if "--init" in words and not machine.has_container_init:
+        yield _NO_INIT
+    if "--pid=host" in words or ("--pid", "host") in pairwise(words):
+        yield _report_missing((words[0], "--pid host"))
+    if any(word.partition("=")[0] == "--link" for word in words):
+        yield _report_missing((words[0], "--link"), "connect the containers with `docker network create`")
+    if missing := _list_missing_emulators(_PLATFORM.findall(text), machine):
+        yield Obstacle("tool", f"this machine has no emulator to run {missing}", _INSTALL_EMULATORS, words[0] != "run")
+
+
+def _list_missing_emulators(platforms: Sequence[str], machine: Machine) -> str:
+    requested = {match[1] for platform in platforms if (match := re.fullmatch(r"linux/(\w+)(?:/\w+)?", platform))}
+    return ", ".join(sorted(requested - {platform.split("/")[1] for platform in machine.platforms}))
 
 
 def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
@@ -139,9 +153,7 @@ def _inspect_build(
         return
     dockerfile = files.read(directory, options.file or os.path.join(options.context, "Dockerfile"))
     yield from _inspect_syntax(dockerfile, machine, is_compose=False)
-    architectures = {platform.split("/")[1] for platform in machine.platforms}
-    wanted = (match[1] for platform in options.platforms if (match := re.fullmatch(r"linux/(\w+)(?:/\w+)?", platform)))
-    if _RUN.search(dockerfile) and (missing := sorted(set(wanted) - architectures)):
+    if _RUN.search(dockerfile) and (missing := _list_missing_emulators(options.platforms, machine)):
         # A Dockerfile that cross-compiles runs its commands on the machine's own platform.
-        problem = f"this machine has no emulator to build for {', '.join(missing)}"
-        yield Obstacle("tool", problem, "apt install qemu-user-static", is_conditional="BUILDPLATFORM" in dockerfile)
+        problem = f"this machine has no emulator to build for {missing}"
+        yield Obstacle("tool", problem, _INSTALL_EMULATORS, is_conditional="BUILDPLATFORM" in dockerfile)
