@@ -193,8 +193,10 @@ async def open_network(
 ) -> AsyncGenerator[Libp2pNetwork]:
     """Run a network. On exit, flush the queues and close all connections within `close_timeout_s`.
 
-    `deliver` and `serve` run in the network's own tasks; any exception other than BadMessage propagates and stops the
-    network. `rng` provides the reconnect jitter. `members` returns the peers to search for when too few are connected.
+    `deliver` and `serve` run in the network's own tasks. An exception during a peer's stream ends that stream, and is
+    logged as a bug unless it is BadMessage. Any other exception propagates and stops the network.
+
+    `rng` provides the reconnect jitter. `members` returns the peers to search for when too few are connected.
     `peer_store` persists the address book, which is otherwise held in memory only. `blocks` holds the blocks that IPFS
     nodes may fetch. `awaited` returns the members that may know neither our addresses nor our aliases.
 

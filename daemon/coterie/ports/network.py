@@ -139,7 +139,7 @@ class Network(Protocol):
 
 
 StreamHandler = Callable[["PeerId", "HalfCloseableStream"], Awaitable[None]]
-"""Serves a member's stream. Any exception other than `trio.BrokenResourceError` stops the network."""
+"""Serves a member's stream. Any exception other than `trio.BrokenResourceError` is logged as a bug."""
 
 
 class MemberStreams(Protocol):

@@ -296,12 +296,12 @@ async def test_announced_addresses_replace_bound_addresses() -> None:
         assert announced.network.addresses() == ("/dns4/localhost/tcp/7411",)
 
 
-async def test_callback_exception_stops_the_network_and_propagates() -> None:
+async def test_callback_exception_outside_a_peers_stream_stops_the_network() -> None:
     class Bug(Exception):
         pass
 
     async def broken(stimulus: Stimulus) -> None:
-        if not isinstance(stimulus, PeerConnected):
+        if isinstance(stimulus, PeerConnected):
             raise Bug
 
     async with open_libp2p_node(2) as other:
@@ -310,8 +310,6 @@ async def test_callback_exception_stops_the_network_and_propagates() -> None:
         async def run() -> None:
             async with open_network(make_node_key(1), SETTINGS, broken, node.serve, node.is_member) as network:
                 other.network.keep_connected(network.peer_id, network.addresses())
-                await other.wait_until(lambda: bool(other.get_stimuli(PeerConnected)))
-                other.network.post(network.peer_id, b"boom")
                 await trio.sleep_forever()
 
         with trio.fail_after(DEADLINE_S), pytest.raises(Bug):
