@@ -13,7 +13,7 @@ from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import IsolationView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.monitoring.health_checks import HealthChecks, check_isolation
-from coterie.runner.built_in.fork_checkout import selects_dependabot
+from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fork
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
@@ -176,3 +176,21 @@ async def test_a_workflow_run_knows_the_author_of_dependabots_pull_request(
         runs = admin.harness.peer_harness.replica.runs
         event = build_workflow_run_event("requested", runs.get(run), admin.read_plan(run), runs)
     assert selects_dependabot("workflow_run", event, SHA) == (author != "ada")
+
+
+@pytest.mark.parametrize("source", ["fork", "dependabot", "own"])
+async def test_a_chain_of_workflow_runs_recognizes_the_code_that_caused_it(
+    tmp_path: Path, source: str, autojump_clock: MockClock
+) -> None:
+    head = {"ref": "deps", "sha": "cd" * 20} | ({"repo": {"full_name": "eve/it"}} if source == "fork" else {})
+    name, event = "pull_request", {"pull_request": {"number": 1, "user": {"login": f"{source}[bot]"}, "head": head}}
+    async with Team(tmp_path).start(ADMIN) as admin:
+        run, runs = await admin.submit(PUSH), admin.harness.peer_harness.replica.runs
+        for _ in range(3):
+            plan = replace(admin.read_plan(run), event=name, payload=event)
+            name, event = "workflow_run", build_workflow_run_event("requested", runs.get(run), plan, runs)
+            for ref in (head["sha"], "refs/pull/1/head"):
+                assert selects_fork(name, event, "me/it", ref) == (source == "fork")
+                assert selects_dependabot(name, event, ref) == (source == "dependabot")
+    event["workflow_run"]["head_sha"] = head["sha"]  # the default branch has this commit
+    assert not selects_fork(name, event, "me/it", head["sha"])

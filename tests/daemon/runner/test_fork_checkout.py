@@ -209,3 +209,14 @@ def test_a_space_that_the_input_loses_does_not_hide_dependabots_branch() -> None
     assert selects_dependabot("pull_request_target", {"pull_request": {"base": branch}}, BUMP)
     merged: dict[str, Json] = {"pull_request": {"head": branch, "merged": True}}
     assert find_approved_target("pull_request", merged, "me/it", BUMP, is_own=True) == (f"refs/heads/{BUMP}", HEAD)
+
+
+def test_the_previous_head_is_untrusted_unless_it_is_the_base() -> None:
+    event, before = "pull_request_target", "cd" * 20
+    fork, update = (
+        {**payload, "before": before} for payload in (build_payload(event, FORK), build_update(event, BUMP))
+    )
+    assert selects_fork(event, fork, "me/it", before)
+    assert selects_dependabot(event, update, before)
+    fork["pull_request"]["base"]["sha"] = before
+    assert not selects_fork(event, fork, "me/it", before)

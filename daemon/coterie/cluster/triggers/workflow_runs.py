@@ -60,7 +60,11 @@ def build_workflow_run_event(
         "triggering_actor": build_user_payload(requester or git.actor),
     }
     workflow: dict[str, Json] = {"id": workflow_id, "name": plan.name, "path": plan.file, "state": "active"}
-    return {"action": action, "workflow_run": workflow_run, "workflow": workflow}
+    event: dict[str, Json] = {"action": action, "workflow_run": workflow_run, "workflow": workflow}
+    if submission.event == "workflow_run":
+        # GitHub omits this. The built-in checkout needs it to recognize the untrusted code that started a chain.
+        event["first_workflow_run"] = payload.get("first_workflow_run") or payload.get("workflow_run")
+    return event
 
 
 def get_repository_identity(payload: Mapping[str, Json]) -> dict[str, Json]:

@@ -30,11 +30,26 @@ class _ForkChange(NamedTuple):
 
 def selects_fork(event: str, payload: Mapping[str, Json], repository: str, ref: str) -> bool:
     """Return whether the inputs `repository` and `ref` select the fork that caused a privileged run."""
+    if (first := _find_chain_start(event, payload, ref)) and selects_fork(event, first, repository, ref):
+        return True
     if event == "pull_request" or (change := _find_fork_change(event, payload)) is None:
         return False
     other = get_string_at(payload, "workflow_run", "head_commit", "id") or ("" if change.is_merged else change.merge)
-    is_named = _names_pull_request(ref, (change.head, other)) or _is_misleading_branch(ref, change)
-    return is_named or _is_fork(repository, change)
+    is_named = _names_pull_request(ref, (change.head, other, _get_previous_head(payload)))
+    return is_named or _is_misleading_branch(ref, change) or _is_fork(repository, change)
+
+
+def _get_previous_head(payload: Mapping[str, Json]) -> str:
+    """Return the head that `synchronize` replaced, unless it is the base. It may be unapproved, or even rejected."""
+    before = get_string_at(payload, "before")
+    return "" if before == get_string_at(payload, "pull_request", "base", "sha") else before
+
+
+def _find_chain_start(event: str, payload: Mapping[str, Json], ref: str) -> Mapping[str, Json] | None:
+    """Return the payload of the first `workflow_run` in a chain, unless `ref` is the default branch's commit."""
+    first = _get_map(payload, "first_workflow_run") if event == "workflow_run" else None
+    is_followed_commit = is_commit_id(ref) and ref == get_string_at(payload, event, "head_sha")
+    return {event: dict(first)} if first and not is_followed_commit else None
 
 
 def find_approved_target(
@@ -45,7 +60,7 @@ def find_approved_target(
     That author chooses the branch's name and can move every ref of the fork, so none of them is ever resolved. Raise
     ActionFailed for a ref that the approval does not cover. A merge approves one commit of Dependabot in the same way.
     """
-    change = _find_fork_change(event, payload)
+    change = _find_fork_change(event, _find_chain_start(event, payload, ref) or payload)
     if change is None and is_own:
         change = _find_merged_update(event, payload)
         if change is not None and ref in (change.branch, f"refs/heads/{change.branch}"):
@@ -116,6 +131,8 @@ def _is_fork(repository: str, change: _ForkChange) -> bool:
 
 def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> bool:
     """Return whether the input `ref` selects an unmerged update by Dependabot in what caused a privileged run."""
+    if (first := _find_chain_start(event, payload, ref)) and selects_dependabot(event, first, ref):
+        return True
     if any(_selects_dependabot_base(pull, ref) for pull in _list_pull_requests(event, payload)):
         return True
     pull = _get_map(payload, "pull_request")
@@ -123,6 +140,7 @@ def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> boo
     if event == "pull_request_target" and not is_accepted:
         branch, author = _get_branch(pull, "head", "ref"), get_string_at(pull, "user", "login")
         commits = [get_string_at(pull, "head", "sha"), get_string_at(pull, "merge_commit_sha")]
+        commits.append(_get_previous_head(payload))
     elif event == "workflow_run":
         branch, author = _get_branch(payload, event, "head_branch"), _find_author(_get_map(payload, event))
         commits = [get_string_at(payload, event, "head_sha"), get_string_at(payload, event, "head_commit", "id")]
