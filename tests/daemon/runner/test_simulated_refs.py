@@ -151,3 +151,13 @@ async def test_a_broken_repository_is_not_mistaken_for_the_enclosing_one(harness
 async def test_a_tag_can_contain_a_unicode_line_break(harness: CheckoutHarness, full_history: bool) -> None:
     run_git(harness.root, "tag", "a\u2028b")
     await harness.assert_succeeds(CHECKOUT, full_history)
+
+
+async def test_a_push_that_the_server_denies_fails_instead_of_hanging(harness: CheckoutHarness, server: str) -> None:
+    run_git(harness.root, "remote", "set-url", "origin", f"{server}/remote.git")
+    run_git(harness.root, "checkout", "-qb", "feature")
+    check = """
+timeout 15 git push origin HEAD 2>../stderr && exit 1 || test $? != 124
+grep 403 ../stderr
+"""
+    await harness.assert_succeeds(WITH_TOKEN % "persist-credentials: false" + script(check))

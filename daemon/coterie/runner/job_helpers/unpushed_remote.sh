@@ -17,10 +17,18 @@ decline_connections() {
     done
 }
 
+# If the helper fails, Git waits for the end of our output while the filter waits for Git, so the filter must be stopped.
+push_over_http() {
+    { sh -c 'echo $PPID'; decline_connections; } | {
+        read -r filter
+        git remote-http "$remote" "$url" || { status=$?; kill -s PIPE "$filter" 2>/dev/null; exit $status; }
+    }
+}
+
 hand_over_push() {
     exec 3>&1
     case $url in
-        http://* | https://*) echo fallback; decline_connections | git remote-http "$remote" "$url"; exit ;;
+        http://* | https://*) echo fallback; push_over_http; exit ;;
         /* | ./* | ../* | file://*) echo; exec git receive-pack "${url#file://}" ;;
         ssh://*) rest=${url#ssh://}; host=ssh://${rest%%/*} path=/${rest#*/} ;;
         *) host=${url%%:*} path=${url#*:} ;;
