@@ -186,6 +186,8 @@ def derive_authority(
     event_git = merge_git_metadata(event, payload, git)
     cache_refs = _list_cache_refs(event, event_git, origin)
     cache_access_max = READ_CACHE_ACCESS if git.is_debug or git.repeats_fetch else FULL_CACHE_ACCESS
+    if git.withholds_caches:
+        cache_access_max = frozenset()
     return JobAuthority(
         origin=origin,
         is_fetched=is_fetched,
@@ -196,7 +198,7 @@ def derive_authority(
         cache_scopes=_list_cache_scopes(event_git, cache_refs),
         cache_refs=cache_refs,
         has_private_caches=bool(git.cache_submitters),
-        cache_access=READ_CACHE_ACCESS if _is_low_trust(event, event_git) else cache_access_max,
+        cache_access=cache_access_max & READ_CACHE_ACCESS if _is_low_trust(event, event_git) else cache_access_max,
         cache_access_max=cache_access_max,
         denied=denied,
         approvers={

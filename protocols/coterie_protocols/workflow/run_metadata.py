@@ -132,6 +132,8 @@ class RunMetadata(_StringMap):
     """A workflow of the commit that can download the artifacts of other runs."""
     equivalent_head: str = _entry()
     """The head of the run's pull request, if it has the same tree as the run's commit."""
+    withholds_caches: str = _entry()
+    """Set if a rerun gives secrets to untrusted code. That consent does not cover the other commits of its scope."""
     pushing_jobs: str = _entry()
     """In a shadow run, the keys of the jobs that appear to push, separated by spaces."""
     called_commits: str = _entry()

@@ -164,6 +164,9 @@ async def test_only_an_admin_can_pass_a_secret_to_untrusted_code(
         allowed = (await service.rerun(first, replace(passed, allow_untrusted=True))).run
         await service.cancel(allowed, "")
         assert admin.start_job(allowed)[1] == {"KEY": "mine"}
+        assert resolve_authority(admin, first).cache_access == {"restore", "save"}
+        assert not resolve_authority(admin, allowed).cache_access, "other commits share the scope"
+        assert not resolve_authority(admin, allowed).cache_access_max
         assert admin.start_job(await rerun(admin, allowed))[1] == {}, "the consent covers one rerun"
     copy_blobs(tmp_path, ADMIN, WORKER)
     async with team.start(WORKER) as worker:

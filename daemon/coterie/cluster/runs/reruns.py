@@ -30,6 +30,7 @@ from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import (
     NotARecipient,
     ScopedValues,
@@ -115,6 +116,8 @@ class RerunPlanner:
         original, submission = submission, replace(submission, git=submission.git.with_pause(request.pause_s))
         if not self._keeps_fetch(run, request):
             submission = replace(submission, git=submission.git.without_fetch())
+        if request.secrets and not get_planned_authority(original).is_trusted:
+            submission = replace(submission, git=submission.git | RunMetadata(withholds_caches="true"))
         if request.pause_s:
             submission = restrict_to_requester(submission, op, request, self.submitter, is_foreign=is_foreign)
             op = replan_for_debugging(op, submission)
