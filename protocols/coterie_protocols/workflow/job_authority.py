@@ -278,7 +278,7 @@ def _list_cache_refs(event: str, git: RunMetadata, origin: UntrustedOrigin) -> t
     """
     ref, branches = git.ref, [git.base_ref, git.default_branch]
     if (provenance := git.provenance) is not None:
-        if provenance.pull_request and (origin or ref.startswith("refs/pull/")):
+        if provenance.pull_request and ref.startswith("refs/pull/"):
             ref = f"refs/pull/{provenance.pull_request}/merge"
         elif provenance.pull_request:
             # This run may use a branch's environments, so it shares no scope with the unmerged head. It also processes

@@ -178,8 +178,9 @@ def test_a_debug_run_cannot_save_caches_whatever_its_cache_mode() -> None:
 
 @pytest.mark.parametrize("delegate", [rerun_on_a_poller, rerun_elsewhere])
 @pytest.mark.parametrize("event", ["pull_request_target", "pull_request"])
-def test_a_run_on_the_base_branch_restores_nothing_that_the_head_saved(event: str, delegate) -> None:
-    head, base = Trigger("pull_request", MERGE, PULL, pull()), Trigger(event, MAIN, PULL, pull())
+@pytest.mark.parametrize("payload", [pull(), FORK, BOT])
+def test_a_run_on_the_base_branch_restores_nothing_that_the_head_saved(event: str, payload, delegate) -> None:
+    head, base = Trigger("pull_request", MERGE, PULL, payload), Trigger(event, MAIN, PULL, payload)
     saved_by_head, scopes = (
         head.derive(delegate(head.git)).cache_scopes[0],
         base.derive(delegate(base.git)).cache_scopes,
