@@ -14,12 +14,17 @@ def format_cache_scope(git: RunMetadata, ref: str) -> str:
     return scope if len(scope) <= SCOPE_CHARS_MAX else hashlib.sha256(scope.encode()).hexdigest()
 
 
+def has_fetched_caches(git: RunMetadata) -> bool:
+    """Return whether a run uses the caches of the commits that pollers fetched, instead of those of submitted runs."""
+    return (provenance := git.provenance) is not None and (provenance.is_fetched or git.repeats_fetch)
+
+
 def _identify_repository(git: RunMetadata) -> str:
     """Return the repository that the run belongs to, in a form that a submitter cannot claim if it was fetched.
 
     Only a submitter's form has a slash before the scope's first `@`. Watched clones differ in ID, but share caches.
     """
-    if (provenance := git.provenance) is not None and (provenance.is_fetched or git.repeats_fetch):
+    if (provenance := git.provenance) is not None and has_fetched_caches(git):
         return provenance.repository_id if provenance.is_added else f"fetched@{_name_repository(git)}"
     return _name_repository(git).replace("@", "%40")
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import PeerId, UntrustedOrigin
 from coterie_protocols.scheduling.trust import describe_origin, find_untrusted_origin, get_declared_origin
-from coterie_protocols.workflow.cache_scopes import format_cache_scope
+from coterie_protocols.workflow.cache_scopes import format_cache_scope, has_fetched_caches
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, READ_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -65,6 +65,7 @@ class JobAuthority:
     token: TokenAccess = "read"
     cache_scopes: tuple[str, ...] = ()
     cache_refs: tuple[str, ...] = ()
+    has_fetched_caches: bool = False
     has_private_caches: bool = False
     cache_access: CacheAccess = FULL_CACHE_ACCESS
     cache_access_max: CacheAccess = FULL_CACHE_ACCESS
@@ -140,7 +141,8 @@ class JobAuthority:
         """Summarize the scopes that a job with this access uses, in one line."""
         *others, last = names = [_name_cache_ref(ref) for ref in self.cache_refs]
         sources = f"{', '.join(others)} and {last}" if others else last
-        restores = f"restores caches of {sources}" if "restore" in access else "restores no caches"
+        caches = "caches" if self.has_fetched_caches else "submitted runs' caches"
+        restores = f"restores {caches} of {sources}" if "restore" in access else "restores no caches"
         target = f"{names[0]}, only for this submitter" if self.has_private_caches else names[0]
         saves = f"saves {'them ' if 'restore' in access else ''}for {target}" if "save" in access else "saves none"
         return f"{restores}, and {saves}"
@@ -197,6 +199,7 @@ def derive_authority(
         token="read" if origin == "fork" or git.is_shadow or not is_fetched else "declared" if origin else "default",
         cache_scopes=_list_cache_scopes(event_git, cache_refs),
         cache_refs=cache_refs,
+        has_fetched_caches=has_fetched_caches(event_git),
         has_private_caches=bool(git.cache_submitters),
         cache_access=cache_access_max & READ_CACHE_ACCESS if _is_low_trust(event, event_git) else cache_access_max,
         cache_access_max=cache_access_max,

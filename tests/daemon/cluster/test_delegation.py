@@ -154,7 +154,8 @@ async def test_the_authority_names_the_cache_scopes_and_everyone_who_asked(
         authority = service.run(await rerun(submitter, fork)).authority
         assert f"; {restores}, and saves none" in authority
         assert authority.endswith(f"; requested by eve, rerun by {replica.members.get_name(replica.me)}")
-        assert "saves them for main, only for this submitter" in service.run(await submitter.submit(PLAIN)).authority
+        submitted = service.run(await submitter.submit(PLAIN)).authority
+        assert "submitted runs' caches of main, and saves them for main, only for this submitter" in submitted
 
 
 async def test_the_plan_reveals_dependabots_code_that_an_older_poller_did_not_declare(
