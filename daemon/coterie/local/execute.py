@@ -124,7 +124,7 @@ async def _execute(
             if debugger is not None:
                 nursery.start_soon(debugger.offer_jobs)
             labels.sandbox_labels = (await jobs.find_isolation()).labels
-            await jobs.prepare_network()
+            await jobs.prepare_supervisor()
             await running.run()
             nursery.cancel_scope.cancel()
     in_order = sorted(running.machine.iter_jobs(), key=lambda job: job.order)

@@ -1,20 +1,13 @@
 """Tests job cgroups: the files written for them and, where cgroups can be created, enforcement by the kernel."""
 
 import os
-from dataclasses import replace
 from pathlib import Path
 
-import psutil
 import pytest
-import trio
 
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import CONTROLLERS, ControlGroups, find_control_groups
-from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
-from coterie.sandbox.isolation.job_processes import JobCommand, job_processes
-from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.network_config import TUN_DEVICE
-from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 LIMITS = ResourceLimits(cpus=1.5, memory=2**30, processes=50)
@@ -95,23 +88,3 @@ async def test_kernel_enforces_the_memory_limit(tmp_path: Path, level: str, firs
     result = await harness.run_steps(f"{first_step}- run: python3 -c 'x = bytearray(300_000_000)'")
     assert "The job exceeded its memory limit of 150 MiB (job_memory)." in result.reason
     assert (await harness.run_steps("- run: grep coterie- /proc/self/cgroup")).status == "success"
-
-
-@pytest.mark.needs_tool("slirp4netns")
-@pytest.mark.skipif(not os.access(TUN_DEVICE, os.R_OK | os.W_OK), reason=f"needs {TUN_DEVICE}")
-async def test_the_processes_of_a_private_network_are_in_the_cgroups_of_its_job(tmp_path: Path) -> None:
-    settings, workspace = IsolationSettings("bwrap", network="own"), Workspace(tmp_path / "job")
-    make_workspace(workspace)
-    base = replace(build_confinement(settings, tmp_path, os.environ["PATH"]), level="bwrap", overlay_dirs=())
-    confinement = Isolation(base).build_job_confinement(workspace, LIMITS, network=True)
-    with find_control_groups().create_for_job("network", LIMITS) as group:
-        if not group.procs_files:
-            pytest.skip("this user cannot create cgroups here")
-        confinement = replace(confinement, groups=group.procs_files)
-        async with job_processes(Supervisors("test"), SHORT_GRACE, confinement) as processes:
-            assert (await processes.run(JobCommand(("/bin/true",), {}, Path("/")), print)).ok
-            for file in group.procs_files:
-                pids = (await trio.Path(file).read_text()).split()
-                names = [psutil.Process(int(pid)).name() for pid in pids]
-                # The others are the network helper, and the supervisor inside and outside the sandbox.
-                assert (len(names), names.count("slirp4netns")) == (4, 1)

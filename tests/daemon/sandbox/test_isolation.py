@@ -370,6 +370,7 @@ async def test_later_sandbox_failure_releases_the_task(
     async with harness.jobs.prepare():
         broken_group = ControlGroup(procs_files=(cgroup_file,))
         monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(broken_group))
+        assert (await harness.run_steps("- run: 'true'")).status == "success"  # its supervisor was prepared earlier
         with pytest.raises(IsolationFailed):
             await harness.run(harness.make_task(make_single_job_workflow("- run: touch ran")))
 

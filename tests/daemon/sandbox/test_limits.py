@@ -363,6 +363,16 @@ async def test_step_that_closes_its_output_is_still_awaited(tmp_path: Path, leve
 
 
 @host_and_bwrap
+async def test_jobs_with_a_cpu_limit_use_different_cpus(tmp_path: Path, level: str) -> None:
+    harness, masks = make_harness(tmp_path, level, ResourceLimits(cpus=1)), set()
+    async with harness.jobs.prepare():
+        for _ in range(2):
+            await harness.run_steps("- run: grep Cpus_allowed_list /proc/self/status")
+            masks.add(harness.log.lines[-1])
+    assert len(masks) == min(2, len(os.sched_getaffinity(0)))
+
+
+@host_and_bwrap
 async def test_cpu_limit_is_enforced(tmp_path: Path, level: str) -> None:
     harness = make_harness(tmp_path, level, ResourceLimits(cpus=1))
     assert (await harness.run_steps("- run: nproc")).status == "success"

@@ -90,7 +90,6 @@ class JobEngineConfig:
     job_dir: Path
     client_dir: Path
     stores: tuple[Path, ...]
-    env: Mapping[str, str]
 
     @property
     def socket_path(self) -> Path:
@@ -155,8 +154,11 @@ class JobEngine(Engine):
 class JobEngineService:
     """Starts a job's engine when a client connects to `listener`."""
 
-    def __init__(self, config: JobEngineConfig, listener: socket.socket, processes: JobProcesses) -> None:
+    def __init__(
+        self, config: JobEngineConfig, listener: socket.socket, processes: JobProcesses, env: Mapping[str, str]
+    ) -> None:
         self.config = config
+        self._env = env
         self._listener = listener
         self._processes = processes
         self._scope = trio.CancelScope(shield=True)  # the steps of a cancelled job still need their containers
@@ -167,7 +169,7 @@ class JobEngineService:
         async def get_processes() -> JobProcesses:
             return self._processes
 
-        env = {**self.config.env, **STEP_VARIABLES}
+        env = {**self._env, **STEP_VARIABLES}
         engine = JobEngine(self.config.podman, True, "", True, frozenset(), env=env, processes=self._processes)
         return EngineClient(engine, self.config.client_dir, get_processes)
 
@@ -185,7 +187,7 @@ class JobEngineService:
         """Run the engine until it exits, and return the reason."""
         config = self.config
         argv = (*HELPER_COMMAND, "serve", config.podman, str(config.storage), *map(str, config.stores))
-        command, listener = JobCommand(argv, config.env, Path("/")), {"c": self._listener.fileno()}
+        command, listener = JobCommand(argv, self._env, Path("/")), {"c": self._listener.fileno()}
         try:
             code, [output] = await _run_captured(self._processes, command, listener, "m")
         except (CannotStart, LimitExceeded, SupervisorLost) as error:

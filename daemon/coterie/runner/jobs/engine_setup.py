@@ -7,8 +7,6 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-import trio
-
 from coterie.runner.built_in import has_remote_builder
 from coterie.runner.containers.docker_client import (
     find_daemon_variables,
@@ -43,12 +41,30 @@ class EngineSetup:
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     prepared: tuple[JobEngineConfig, socket.socket, JobImageStores] | None = None
     has_layers: bool = False
+    plugins: Mapping[str, str] | None = None
+    """The user's plugins for the Docker client, or None if the job's steps cannot use this machine's client."""
 
-    def create_service(self, processes: JobProcesses) -> tuple[JobEngineService, JobImageStores] | None:
+    def is_builder_for(self, job: PlannedJob) -> bool:
+        return self.prepared is not None and not has_remote_builder(job)
+
+    def install_client(self, job: PlannedJob, workspace: Workspace, search_path: str) -> None:
+        """Add the Docker commands and plugins to a job's prepared environment. Raise DiskFailed on disk errors."""
+        with translate_disk_errors(workspace.home):
+            if self.prepared is not None:
+                os.symlink(self.prepared[0].podman, workspace.support / LAST_RESORT_DIR / "docker")
+            if self.plugins is not None:
+                install_plugins(workspace.home, self.plugins, search_path, has_own_engine=self.is_builder_for(job))
+                if self.is_builder_for(job):
+                    install_commands(workspace.support / COMMANDS_DIR, search_path)
+
+    def create_service(
+        self, processes: JobProcesses, workspace: Workspace, env: Mapping[str, str]
+    ) -> tuple[JobEngineService, JobImageStores] | None:
         if self.prepared is None:
             return None
         config, listener, stores = self.prepared
-        return JobEngineService(config, listener, processes), stores
+        env = {**env, "HOME": str(workspace.to_job(workspace.home))}
+        return JobEngineService(config, listener, processes, env), stores
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,15 +91,20 @@ class ImageAccess:
 
 @asynccontextmanager
 async def prepare_engine(
-    job: PlannedJob, workspace: Workspace, confinement: Confinement, env: Mapping[str, str], images: ImageAccess
+    job: PlannedJob, confinement: Confinement, search_path: str, images: ImageAccess
 ) -> AsyncGenerator[EngineSetup]:
     """Create the engine's socket and directories, and remove them on exit. Raise DiskFailed on disk errors."""
-    with translate_disk_errors(workspace.home):
-        podman, remedy, plugins = await trio.to_thread.run_sync(_set_up_programs, job, workspace, confinement, env)
+    try:
+        podman, remedy = find_job_engine(confinement, search_path), ""
+    except NoEngine as error:
+        podman, remedy = "", str(error)
+    has_client = job.container is None and (podman or confinement.level == "host")  # a container has its own programs
+    plugins = find_user_plugins() if has_client else None
     if not podman:
-        yield EngineSetup(confinement, remedy, find_daemon_variables() if confinement.level == "host" else {})
+        variables = find_daemon_variables() if confinement.level == "host" else {}
+        yield EngineSetup(confinement, remedy, variables, plugins=plugins)
         return
-    confinement = replace(confinement, shown=(*confinement.shown, *plugins.values()))
+    confinement = replace(confinement, shown=(*confinement.shown, *(plugins or {}).values()))
     job_dir, image_dir = Path(confinement.job_dir), images.directory.resolve()
     temporary_dir, layers = job_dir.with_suffix(".images"), SavedLayers(image_dir)
     async with open_job_stores(image_dir, images.scopes, temporary_dir, saves=images.saves) as stores:
@@ -91,37 +112,17 @@ async def prepare_engine(
             storages = [store.storage for store in stores.readable]
             sets = layers.open(stack, images.scopes, storages)
             storages += [item.storage for item in sets]
-            client_env = {**env, "HOME": str(workspace.to_job(workspace.home))}
-            config = JobEngineConfig(podman, job_dir, job_dir.with_suffix(".client"), tuple(storages), client_env)
+            config = JobEngineConfig(podman, job_dir, job_dir.with_suffix(".client"), tuple(storages))
             stack.callback(remove_tree, config.client_dir)
             with translate_disk_errors(config.client_dir):
                 listener = stack.enter_context(config.listen())
-                os.symlink(podman, workspace.support / LAST_RESORT_DIR / "docker")
-            yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores), bool(sets))
+            prepared = config, listener, stores
+            yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, prepared, bool(sets), plugins)
             # The files of a deployment's image may have secrets that other branches must not read.
             if images.saves and job.environment is None and config.has_storage and not images.trace.is_tainted:
                 await _save_layers(layers, JobStorage(job_dir, config.storage), sets, images)
     if config.has_storage:  # a run without a daemon has no periodic cleanup
         await clean_stores(image_dir, lambda message: images.write(f"##[warning]{message}"))
-
-
-def _set_up_programs(
-    job: PlannedJob, workspace: Workspace, confinement: Confinement, env: Mapping[str, str]
-) -> tuple[str, str, dict[str, str]]:
-    """Return Podman or else a remedy, and the user's plugins that the job got. Searching the PATH can be slow."""
-    search_path = env.get("PATH", "")
-    try:
-        podman, remedy = find_job_engine(confinement, search_path), ""
-    except NoEngine as error:
-        podman, remedy = "", str(error)
-    if job.container is not None or not (podman or confinement.level == "host"):  # a container has its own programs
-        return podman, remedy, {}
-    plugins = find_user_plugins()
-    builds_with_podman = bool(podman) and not has_remote_builder(job)
-    install_plugins(workspace.home, plugins, search_path, has_own_engine=builds_with_podman)
-    if builds_with_podman:
-        install_commands(workspace.support / COMMANDS_DIR, search_path)
-    return podman, remedy, plugins
 
 
 async def _save_layers(layers: SavedLayers, storage: JobStorage, sets: Sequence[LayerSet], images: ImageAccess) -> None:

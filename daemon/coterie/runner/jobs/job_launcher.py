@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
-from coterie.runner.built_in import has_remote_builder
 from coterie.runner.containers.engines import EngineProvider
 from coterie.runner.containers.job_containers import ContainerJobConfig, job_containers
 from coterie.runner.files.exchange import ExchangeDirectory
@@ -35,7 +34,6 @@ from coterie.runner.output.masks import MaskedLog
 from coterie.runner.spares import Spares
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import GpuAccess
-from coterie.sandbox.isolation.control_groups import ControlGroups
 from coterie.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.sandbox.isolation.isolation import Confinement, Isolation, ResourceLimits
 from coterie.sandbox.isolation.job_processes import CannotStart, JobProcesses, job_processes
@@ -64,7 +62,6 @@ class JobLauncher:
     image_dir: Path
     sandboxes: Sandboxes
     supervisors: Supervisors
-    groups: ControlGroups
     engines: EngineProvider
     spares: Spares
 
@@ -113,39 +110,39 @@ class JobLauncher:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
-        repository, trace = request.config.submission.git.repository, request.config.trace
-        workspace, mirrors, env = request.config.workspace, settings.mirrors, request.config.base_env
-        if is_strict:
-            mirrors = mirrors.without_credentials()
-            env = withhold_proxy_credentials(env, settings.env_patterns, log.handle_line)
-        if request.job.container is not None:  # it shares HOME
-            mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
-        env = prepare_job_environment(workspace, env, isolation.confinement, mirrors, self.sandboxes.overlay.remedy)
-        for credential in (*settings.mirrors.credentials, *find_proxy_credentials(settings.env)):
-            request.config.masker.add(credential)
-        if gpus.reserved:
-            log.handle_line(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
-        if request.job.container is None:
-            env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
-        installations = link_tool_caches(workspace, settings.isolation.tool_caches)
-        link_repository_name(request.config.workspace, repository)
-        store = GuardedArtifactStore(
-            request.store, request.config.masker, request.cache_access, request.debugger, trace
+        workspace, masker, trace = request.config.workspace, request.config.masker, request.config.trace
+        store = GuardedArtifactStore(request.store, masker, request.cache_access, request.debugger, trace)
+        confinement = replace(
+            isolation.build_job_confinement(workspace, settings.job_limits, network=online),
+            devices=gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics),
+            awaits_token_files=isolation.level != "host",
         )
-        confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
-        log.handle_line(f"Network: {confinement.network_description}")
+        images = ImageAccess(self.image_dir, authority, request.cache_access, masker, log.handle_line, trace)
         async with AsyncExitStack() as stack:
             exchange = stack.enter_context(ExchangeDirectory(workspace.files))
-            group = stack.enter_context(self.groups.create_for_job(workspace.root.name, settings.job_limits))
-            devices = gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics)
-            confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files, devices=devices)
+            search_path = request.config.base_env.get("PATH", "")
+            engine = await stack.enter_async_context(prepare_engine(request.job, confinement, search_path, images))
+            actions.has_own_engine = engine.is_builder_for(request.job)
+            processes = await stack.enter_async_context(
+                job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch)
+            )
+            # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before `hide_files`.
+            env, container_env = self._prepare_environments(request, isolation, gpus, log.handle_line)
+            engine.install_client(request.job, workspace, search_path)
+            installations = link_tool_caches(workspace, settings.isolation.tool_caches)
+            link_repository_name(workspace, request.config.submission.git.repository)
+            log.handle_line(f"Network: {confinement.network_description}")
+            if confinement.awaits_token_files:
+                isolation = await self._hide_token_files(isolation, processes)
+                if not confinement.overlay_dirs:
+                    env = {**env, **link_toolchains(workspace, isolation.confinement.token_files)}
             # The clients of the machine's engine are subject to the job's disk quota, but are otherwise trusted.
             client_confinement = Confinement(
                 job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)
             )
             setup = ContainerJobConfig(
-                repository=repository,
-                workspace=request.config.workspace,
+                repository=request.config.submission.git.repository,
+                workspace=workspace,
                 exchange=exchange,
                 write=log.handle_line,
                 level=isolation.level,
@@ -153,29 +150,18 @@ class JobLauncher:
                 network=confinement.network,
                 has_private_network=confinement.network and confinement.slirp_program is not None,
                 gpus=gpus,
-                variables={**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)},
+                variables=container_env,
                 tools=installations,
+                token_files=isolation.confinement.token_files,
                 is_strict=is_strict,
                 # A job without a sandbox can read the logins itself.
                 uses_machine_logins=authority.is_trusted
                 and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
                 trace=trace,
+                own_engine=engine.create_service(processes, workspace, env),
+                engine_remedy=engine.remedy,
             )
-            images = ImageAccess(
-                self.image_dir, authority, request.cache_access, request.config.masker, setup.write, trace
-            )
-            engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
-            actions.has_own_engine = engine.prepared is not None and not has_remote_builder(request.job)
-            sandbox = replace(engine.confinement, awaits_token_files=isolation.level != "host")
-            processes = await stack.enter_async_context(
-                job_processes(self.supervisors, settings.grace, sandbox, request.kill_switch)
-            )
-            if sandbox.awaits_token_files:
-                isolation = await self._hide_token_files(isolation, processes)
-                setup = replace(setup, token_files=isolation.confinement.token_files)
-                if not confinement.overlay_dirs:
-                    env = {**env, **link_toolchains(workspace, isolation.confinement.token_files)}
             request = replace(
                 request, config=replace(request.config, base_env={**engine.variables, **env}), store=store
             )
@@ -185,7 +171,7 @@ class JobLauncher:
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
-                    replace(setup, own_engine=engine.create_service(processes), engine_remedy=engine.remedy),
+                    setup,
                     lambda: job_processes(self.supervisors, settings.grace, client_confinement, request.kill_switch),
                     partial(_open_port, processes),
                 ) as containers,
@@ -227,6 +213,26 @@ class JobLauncher:
         if processes.orphans_killed and not containers.has_used_own_engine:
             log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
         return outcome
+
+    def _prepare_environments(
+        self, request: JobRequest, isolation: Isolation, gpus: GpuAccess, write: Callable[[str], None]
+    ) -> tuple[Mapping[str, str], Mapping[str, str]]:
+        """Return the variables of a job's steps and of its containers, and write the files that they refer to."""
+        settings, workspace = self.settings, request.config.workspace
+        mirrors, env = settings.mirrors, request.config.base_env
+        if isolation.confinement.is_strict:
+            mirrors = mirrors.without_credentials()
+            env = withhold_proxy_credentials(env, settings.env_patterns, write)
+        if request.job.container is not None:  # it shares HOME
+            mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
+        env = prepare_job_environment(workspace, env, isolation.confinement, mirrors, self.sandboxes.overlay.remedy)
+        for credential in (*settings.mirrors.credentials, *find_proxy_credentials(settings.env)):
+            request.config.masker.add(credential)
+        if gpus.reserved:
+            write(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
+        if request.job.container is None:
+            env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
+        return env, {**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)}
 
     async def _hide_token_files(self, isolation: Isolation, processes: JobProcesses) -> Isolation:
         """Complete a job's sandbox, and return its isolation with the files that it hides."""

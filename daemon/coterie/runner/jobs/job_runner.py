@@ -24,7 +24,7 @@ from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.runner.jobs.sandboxes import Sandboxes
 from coterie.runner.spares import Spares
 from coterie.sandbox.gpu_pool import GpuAccess, GpuPool
-from coterie.sandbox.isolation.control_groups import ControlGroups, find_control_groups
+from coterie.sandbox.isolation.control_groups import find_control_groups
 from coterie.sandbox.isolation.isolation import Isolation, ResourceLimits
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.strict import StrictUnavailable
@@ -55,9 +55,9 @@ class JobRunner:
         self.image_dir = settings.image_dir or work_dir.with_name("images")
         self._workspaces = Workspaces(work_dir)
         self._removal = WorkspaceCleaner(work_dir, defer_large_removals)
-        self._groups = ControlGroups({}) if settings.job_limits == ResourceLimits() else find_control_groups()
+        groups = None if settings.job_limits == ResourceLimits() else find_control_groups()
         self.tracking = make_tracking_prefix(work_dir)
-        self.supervisors = Supervisors(self.tracking, settings.niceness)
+        self.supervisors = Supervisors(self.tracking, settings.niceness, groups)
         self.engines = EngineProvider(settings.containers)
         self._sandboxes = Sandboxes(work_dir, self.supervisors, probe_cache)
         self.spares = Spares(work_dir)
@@ -79,16 +79,16 @@ class JobRunner:
 
         async with self.supervisors.hold():
             isolation, self._expects_more_jobs = await self.find_isolation(), True
-            await self.prepare_network()
+            await self.prepare_supervisor()
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
                 nursery.start_soon(keep_stores_clean, self.image_dir)
                 yield isolation
                 nursery.cancel_scope.cancel()
 
-    async def prepare_network(self) -> None:
-        """Start to set up the private network of the next job, if the isolation has been detected."""
-        await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
+    async def prepare_supervisor(self) -> None:
+        """Start the supervisor of the next job. Call this after `find_isolation`."""
+        await self.supervisors.prepare_spare(self._sandboxes.plan_job_network(), self.settings.job_limits)
 
     async def clean(self, now_s: float) -> int:
         """Kill the processes and remove the files that an earlier daemon left behind. `now_s` is the Unix time.
@@ -151,7 +151,7 @@ class JobRunner:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
         if self._expects_more_jobs:
-            await self.prepare_network()
+            await self.prepare_supervisor()
         return outcome
 
     async def _launch(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
@@ -165,7 +165,6 @@ class JobRunner:
             image_dir=self.image_dir,
             sandboxes=self._sandboxes,
             supervisors=self.supervisors,
-            groups=self._groups,
             engines=self.engines,
             spares=self.spares,
         )

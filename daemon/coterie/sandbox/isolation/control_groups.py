@@ -49,7 +49,7 @@ class ControlGroups:
         directories = {
             controller: parent / name
             for controller, parent in self._parents.items()
-            if unified or requested[controller]
+            if requested[controller] or (unified and any(requested.values()))
         }
         try:
             for directory in set(directories.values()):

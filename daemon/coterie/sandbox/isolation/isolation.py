@@ -91,6 +91,10 @@ class ResourceLimits:
     disk: int = 0
     files: int = 0
 
+    def for_cgroups(self) -> "ResourceLimits":
+        """Return the limits that cgroups enforce."""
+        return ResourceLimits(self.cpus, self.memory, self.processes)
+
 
 @dataclass(frozen=True, slots=True)
 class Confinement:
@@ -120,8 +124,6 @@ class Confinement:
     aliases: tuple[tuple[str, str], ...] = ()
     network: bool = True
     slirp_program: str | None = None
-    groups: tuple[str, ...] = ()
-    events: tuple[str, ...] = ()
     devices: tuple[str, ...] = ()
     token_files: tuple[str, ...] = ()
     awaits_token_files: bool = False

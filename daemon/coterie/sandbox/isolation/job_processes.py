@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from coterie.sandbox.isolation.isolation import NOT_CONFINED, Confinement, NotConfined
-from coterie.sandbox.isolation.supervisors import Supervisors, open_arguments
+from coterie.sandbox.isolation.supervisors import Supervisors, send_arguments
 from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.output_reader import OutputListener, OutputReader
 from coterie.sandbox.processes.client import (
@@ -131,9 +131,8 @@ class JobProcesses:
         self.orphans_killed = 0
 
     async def hide_files(self, files: tuple[str, ...]) -> None:
-        """Complete a sandbox that `awaits_token_files`. If its supervisor is lost, the next command reports that."""
-        with open_arguments(files) as file:
-            await self._supervisor.send_request("hide", descriptors=[file.fileno()])
+        """Complete a sandbox that `awaits_token_files`."""
+        await send_arguments(self._supervisor, "hide", files)
 
     async def run(self, command: JobCommand, listener: CommandOutput) -> Exit:
         """Run a command to completion, passing each line of its interleaved stdout and stderr to `listener`.

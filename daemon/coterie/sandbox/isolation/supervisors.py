@@ -1,14 +1,18 @@
 """Starts a supervisor for each job. This is the runner's client for `coterie.sandbox.processes.fork_server`."""
 
 import marshal
+import os
+import select
 import socket
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import asynccontextmanager
-from typing import Any, BinaryIO, Final
+from contextlib import ExitStack, asynccontextmanager
+from itertools import count
+from typing import Any, Final, NamedTuple
 
 import trio
 
-from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.control_groups import ControlGroups
+from coterie.sandbox.isolation.isolation import Confinement, ResourceLimits
 from coterie.sandbox.processes.connection import (
     SupervisorSocket,
     create_memfd,
@@ -24,18 +28,40 @@ EXIT_S_MAX: Final = 8.0
 
 If the supervisor must be killed, the runner waits for half of this period again.
 """
+_Plan = tuple[NetworkPlan | None, ResourceLimits]
+"""What a supervisor sets up before it has a job: its private network and its cgroups."""
+
+
+class _Supervisor(NamedTuple):
+    """A forked supervisor. `resources` owns its sockets and its cgroups."""
+
+    id: int
+    plan: _Plan
+    fork_server: tuple[int, SupervisorSocket] | None
+    connection: SupervisorSocket
+    exit_socket: socket.socket
+    resources: ExitStack
+
+    def can_serve(self, plan: _Plan) -> bool:
+        """Return whether this spare supervisor has `plan`, and has neither failed nor lost its fork server."""
+        poll = select.poll()
+        for sock in (self.connection.sock, self.exit_socket):
+            poll.register(sock, select.POLLIN)
+        return self.plan == plan and not poll.poll(0)
 
 
 class Supervisors:
     """A factory for supervisors. They are forked from a shared fork server, so Python starts only once."""
 
-    def __init__(self, prefix: str, niceness: int = 0) -> None:
+    def __init__(self, prefix: str, niceness: int = 0, groups: ControlGroups | None = None) -> None:
         self._prefix = prefix
         self._niceness = niceness
+        self._groups = groups or ControlGroups({})
         self._holders = 0
-        self._count = 0
+        self._ids = count(1)
         self._fork_server: tuple[int, SupervisorSocket] | None = None
         """The fork server's PID and the socket connected to it."""
+        self._spare: _Supervisor | None = None
 
     @asynccontextmanager
     async def hold(self) -> AsyncGenerator[None]:
@@ -49,33 +75,56 @@ class Supervisors:
             self._holders -= 1
             if not self._holders:
                 fork_server, self._fork_server = self._fork_server, None
-                await stop_interpreter(*fork_server)
+                spare, self._spare = self._spare, None
+                with ExitStack() as stack:
+                    if spare is not None:
+                        stack.push(spare.resources)
+                        spare.connection.sock.close()
+                    await stop_interpreter(*fork_server)
 
     @asynccontextmanager
     async def open_supervisor(self, confinement: Confinement) -> AsyncGenerator[SupervisorSocket]:
         """Start a supervisor. When the context has exited, the supervisor and all its descendants are dead."""
+        plan = confinement.network_plan, confinement.limits.for_cgroups()
         async with self.hold():
-            self._count += 1
-            id_, name, fork_server = self._count, new_spawner_id(self._prefix), self._fork_server
-            local_socket, remote_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-            exit_socket, remote_exit_socket = socket.socketpair()
-            with exit_socket:
-                try:
-                    with local_socket:
-                        with remote_socket, remote_exit_socket, open_arguments(confinement.to_arguments()) as file:
-                            descriptors = (remote_socket.fileno(), file.fileno(), remote_exit_socket.fileno())
-                            await self._request("supervise", id_, confinement.network_plan, descriptors=descriptors)
-                        yield SupervisorSocket(name, local_socket)
-                finally:
-                    with trio.CancelScope(shield=True):
-                        await self._wait_for_exit(id_, exit_socket.fileno())
-                        if fork_server is not self._fork_server or self._restart_if_killed():
-                            kill_tracked(name)
+            if self._spare is not None and self._spare.can_serve(plan):
+                supervisor, self._spare = self._spare, None
+            else:
+                supervisor = await self._fork(plan)
+            try:
+                await send_arguments(supervisor.connection, "confine", confinement.to_arguments())
+                yield supervisor.connection
+            finally:
+                await self._close(supervisor)
 
-    async def prepare_network(self, plan: NetworkPlan | None) -> None:
-        """Have a private network set up for the next supervisor. That takes longer than all the rest of a sandbox."""
-        if plan is not None and self._fork_server is not None:
-            await self._request("prepare", plan)
+    async def prepare_spare(self, network: NetworkPlan | None, limits: ResourceLimits) -> None:
+        """Start the next job's supervisor. Its network and cgroups take longer than all the rest of a sandbox."""
+        plan = network, limits.for_cgroups()
+        if self._fork_server is None or (self._spare is not None and self._spare.can_serve(plan)):
+            return
+        async with self.hold():
+            spare = await self._fork(plan)
+            previous, self._spare = self._spare, spare
+            if previous is not None:
+                await self._close(previous)
+
+    async def _fork(self, plan: _Plan) -> _Supervisor:
+        (network, limits), id_, name = plan, next(self._ids), new_spawner_id(self._prefix)
+        with ExitStack() as stack:
+            group = stack.enter_context(self._groups.create_for_job(name, limits))
+            local, remote = map(stack.enter_context, socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            local_exit, remote_exit = map(stack.enter_context, socket.socketpair())
+            with remote, remote_exit:
+                request = "supervise", id_, network, group.procs_files, group.oom_event_files
+                await self._request(*request, descriptors=(remote.fileno(), remote_exit.fileno()))
+            return _Supervisor(id_, plan, self._fork_server, SupervisorSocket(name, local), local_exit, stack.pop_all())
+
+    async def _close(self, supervisor: _Supervisor) -> None:
+        with supervisor.resources, trio.CancelScope(shield=True):
+            supervisor.connection.sock.close()
+            await self._wait_for_exit(supervisor.id, supervisor.exit_socket.fileno())
+            if supervisor.fork_server is not self._fork_server or self._restart_if_killed():
+                kill_tracked(supervisor.connection.name)
 
     async def _wait_for_exit(self, id_: int, exit_descriptor: int) -> None:
         """Wait until the fork server closes the exit socket. Have the supervisor killed if that takes too long."""
@@ -105,6 +154,13 @@ class Supervisors:
         return start_interpreter("fork_server", new_spawner_id(self._prefix), self._niceness)
 
 
-def open_arguments(arguments: Any) -> BinaryIO:
-    """Return a file with the arguments of a request. The paths to hide can exceed the size of a message."""
-    return open(create_memfd(marshal.dumps(arguments)), "rb")
+async def send_arguments(supervisor: SupervisorSocket, request: str, arguments: Any) -> None:
+    """Send a request with its arguments in a file, because the paths to hide can exceed the size of a message.
+
+    If the supervisor is lost, the next command reports that.
+    """
+    file = create_memfd(marshal.dumps(arguments))
+    try:
+        await supervisor.send_request(request, descriptors=[file])
+    finally:
+        os.close(file)

@@ -2,13 +2,13 @@
 
 Descriptor 3 is a SOCK_SEQPACKET socket connected to the runner. Requests are marshaled tuples:
 
-- ("supervise", id, network): start a supervisor. `network` is a NetworkPlan or None. Three descriptors are attached:
-  the socket for the supervisor to serve, a file with the other arguments of `confine`, and a socket that is closed when
-  the supervisor and all its descendants are dead.
-- ("prepare", network): fork a spare supervisor, which sets up this network and waits for a "supervise" with the same.
+- ("supervise", id, network, cgroup_files, oom_event_files): start a supervisor, which joins the cgroups and sets up the
+  `network`, a NetworkPlan or None. Two descriptors are attached: the socket for the supervisor to serve, and a socket
+  that is closed when the supervisor and all its descendants are dead.
 - ("kill", id): kill an unresponsive supervisor.
 
-If its arguments say so, a supervisor's first request must be ("hide",), with a file that lists more token files.
+A supervisor then waits for its job. Its first request must be ("confine",), with a file that has the other arguments of
+`confine`. If those say so, the second must be ("hide",), with a file that lists more token files.
 
 There are no replies. A supervisor that cannot confine itself sends ("failed", UNKNOWN, text) and exits.
 
@@ -29,7 +29,7 @@ import time
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.limits import LimitEnforcer
 from coterie.sandbox.processes.masking import list_private_paths
-from coterie.sandbox.processes.namespaces import create_shifted_root, enter_network, enter_sandbox
+from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
 from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.process_table import (
@@ -76,8 +76,6 @@ class ForkServer:
         self._supervisors: dict[int, int] = {}
         self._exit_sockets: dict[int, int] = {}
         """The exit sockets of supervisors that are running or whose orphans are still being killed, by ID."""
-        self._spare: tuple[NetworkPlan | None, int, socket.socket] | None = None
-        """The network, the PID and the socket of a supervisor that has no job yet."""
         self._children = open_children_file()
         self._stopped: set[int] = set()
         self._killing_since = 0.0
@@ -98,7 +96,6 @@ class ForkServer:
                 self._reap()
             if ENGINE_FD in ready and not self._serve_request():
                 poll.unregister(ENGINE_FD)
-                self._discard_spare()
                 disconnected_at = time.monotonic()
             if disconnected_at and time.monotonic() > disconnected_at + HANG_UP_S_MAX:
                 for pid in self._supervisors:
@@ -108,7 +105,7 @@ class ForkServer:
             self._kill_orphans()
 
     def _serve_request(self) -> bool:
-        ancillary_size = socket.CMSG_SPACE(3 * array.array("i").itemsize)
+        ancillary_size = socket.CMSG_SPACE(2 * array.array("i").itemsize)
         try:
             data, ancillary, _, _ = self._runner.recvmsg(MESSAGE_BYTES_MAX, ancillary_size, socket.MSG_CMSG_CLOEXEC)
         except ConnectionResetError:
@@ -116,15 +113,14 @@ class ForkServer:
         if not data:
             return False
         match marshal.loads(data):
-            case ("supervise", id_, network):
-                control, arguments, self._exit_sockets[id_] = array.array("i", ancillary[0][2])
-                self._supervisors[self._start_supervisor(network, control, arguments)] = id_
+            case ("supervise", id_, network, cgroup_files, oom_event_files):
+                control, self._exit_sockets[id_] = array.array("i", ancillary[0][2])
+                if network is not None:  # once, instead of in the helper of every job
+                    __import__("coterie.sandbox.processes.network_helper")
+                if (pid := os.fork()) == 0:
+                    _supervise(control, os.getppid() + id_, network, cgroup_files, oom_event_files)
+                self._supervisors[pid] = id_
                 os.close(control)
-                os.close(arguments)
-            case ("prepare", network):
-                if self._spare is None or self._spare[0] != network:
-                    self._discard_spare()
-                    self._spare = (network, *_fork_supervisor(network))
             case ("kill", id_):
                 for pid in [pid for pid, supervisor_id in self._supervisors.items() if supervisor_id == id_]:
                     try_signal(pid, signal.SIGKILL)
@@ -132,42 +128,15 @@ class ForkServer:
                 raise ValueError(f"unknown request: {request!r}")
         return True
 
-    def _start_supervisor(self, network: NetworkPlan | None, control: int, arguments: int) -> int:
-        """Give a job to the spare supervisor if its network matches, or else to a new one. Return its PID."""
-        if self._spare is not None and self._spare[0] == network:
-            (_, pid, channel), self._spare = self._spare, None
-        else:
-            pid, channel = _fork_supervisor(network)
-        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [control, arguments]))]
-        try:
-            channel.sendmsg([b"job"], rights)
-        except (BrokenPipeError, ConnectionResetError):
-            return pid  # it was killed, which the runner notices when `control` is closed
-        finally:
-            channel.close()
-        return pid
-
-    def _discard_spare(self) -> None:
-        if self._spare is not None:
-            (_, pid, channel), self._spare = self._spare, None
-            channel.close()
-            try_signal(pid, signal.SIGKILL)  # its helpers exit with it
-
-    def _list_known(self) -> list[int]:
-        return [*self._supervisors, *([self._spare[1]] if self._spare else [])]
-
     def _reap(self) -> None:
         try:
             while (dead := os.waitpid(-1, os.WNOHANG)[0]) != 0:
                 self._supervisors.pop(dead, None)
-                if self._spare is not None and self._spare[1] == dead:
-                    self._spare[2].close()
-                    self._spare = None
         except ChildProcessError:
             return  # no children remain
 
     def _list_orphans(self) -> list[int]:
-        return [pid for pid in list_children(self._children) if pid not in self._list_known()]
+        return [pid for pid in list_children(self._children) if pid not in self._supervisors]
 
     def _kill_orphans(self) -> None:
         """Run one round of killing orphans. When none remain, close the exit sockets of the dead supervisors.
@@ -182,7 +151,7 @@ class ForkServer:
             self._killing_since = time.monotonic()
         if self._list_orphans() and time.monotonic() < self._killing_since + KILL_S_MAX:
             parents = {pid: state[0] for pid, state in list_live_processes().items()}
-            owners = dict.fromkeys(self._list_known(), _SUPERVISED)
+            owners = dict.fromkeys(self._supervisors, _SUPERVISED)
             orphans = {pid for pid in parents if find_owner(pid, parents, owners) == UNKNOWN}
             for pid in orphans:
                 try_signal(pid, signal.SIGKILL if pid in self._stopped else signal.SIGSTOP)
@@ -192,41 +161,22 @@ class ForkServer:
                 os.close(self._exit_sockets.pop(id_))
 
 
-def _fork_supervisor(network: NetworkPlan | None) -> tuple[int, socket.socket]:
-    """Return the PID of a new supervisor, and the socket on which it expects its job."""
-    if network is not None:  # once, instead of in the helper of every job
-        __import__("coterie.sandbox.processes.network_helper")
-    channel, child_channel = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    if (pid := os.fork()) == 0:
-        _supervise(child_channel.detach(), network)
-    child_channel.close()
-    return pid, channel
-
-
-def _supervise(channel: int, network: NetworkPlan | None) -> None:
+def _supervise(
+    control: int, job_number: int, network: NetworkPlan | None, cgroup_files: list[str], oom_event_files: list[str]
+) -> None:
     """Run a supervisor in the forked child. Never returns."""
     try:
-        os.dup2(channel, ENGINE_FD, inheritable=False)
-        close_descriptors(ENGINE_FD + 1)
-        engine, private_network, shifted_root, failure = socket.socket(fileno=ENGINE_FD), None, None, None
-        try:
-            if network is not None:
-                enter_network(private_network := PrivateNetwork(*network[:-1]), network[-1])
-                shifted_root = create_shifted_root(network[-1])
-        except OSError as error:
-            failure = error
-        data, ancillary, _, _ = engine.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(2 * array.array("i").itemsize))
-        if not data:
-            return
-        control, arguments = array.array("i", ancillary[0][2])
-        with open(arguments, "rb") as file:
-            confinement = marshal.loads(file.read())
         os.dup2(control, ENGINE_FD, inheritable=False)
-        os.close(control)
+        close_descriptors(ENGINE_FD + 1)
+        engine, private_network, shifted_root = socket.socket(fileno=ENGINE_FD), None, None
         try:
-            if failure is not None:
-                raise failure
-            limits = confine(engine, private_network, shifted_root, *confinement)
+            for cgroup_file in cgroup_files:
+                with open(cgroup_file, "w") as file:
+                    file.write("0")
+            if network is not None:
+                shifted_root = enter_network(private_network := PrivateNetwork(*network[:-1]), network[-1])
+            confinement = marshal.loads(_receive_arguments(engine, "confine"))
+            limits = confine(engine, private_network, shifted_root, oom_event_files, job_number, *confinement)
             deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
             _report_failure(engine, error)
@@ -244,21 +194,23 @@ def _report_failure(runner: socket.socket, error: OSError) -> None:
     try:
         runner.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
     except (BrokenPipeError, ConnectionResetError):
-        return  # the job was cancelled during its set-up
+        return  # the job was cancelled during its set-up, or a spare supervisor was discarded
 
 
-def _receive_token_files(runner: socket.socket) -> tuple[str, ...]:
+def _receive_arguments(runner: socket.socket, request: str) -> bytes:
     data, ancillary, _, _ = runner.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(array.array("i").itemsize))
-    if not data or marshal.loads(data) != ("hide",):
-        raise OSError(errno.EPROTO, "the files to hide are unknown", "token files")
+    if not data or marshal.loads(data) != (request,):
+        raise OSError(errno.EPROTO, "the files to hide are unknown", request)
     with open(array.array("i", ancillary[0][2])[0], "rb") as file:
-        return tuple(marshal.loads(file.read()))
+        return file.read()
 
 
 def confine(
     runner: socket.socket,
     private_network: PrivateNetwork | None,
     shifted_root: ShiftedRoot | None,
+    oom_event_files: list[str],
+    job_number: int,
     level: str,
     job_dir: str,
     tmp: str,
@@ -270,8 +222,6 @@ def confine(
     subordinate: tuple[int, ...],
     aliases: tuple[tuple[str, str], ...],
     network: bool,
-    cgroup_files: list[str],
-    oom_event_files: list[str],
     devices: tuple[str, ...],
     token_files: tuple[str, ...],
     awaits_token_files: bool,
@@ -282,25 +232,21 @@ def confine(
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
 
     All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `layers_dir`,
-    `overlay_dirs`, `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to
-    join. For `oom_event_files` and `limits`, see `LimitEnforcer`. `devices` are additional device nodes that the job
-    may open. For the remaining arguments, see `Confinement`. Raise OSError on failure.
+    `overlay_dirs`, `skeleton_dir` and `aliases` apply only to "bwrap". For `oom_event_files`, `job_number` and
+    `limits`, see `LimitEnforcer`. For the remaining arguments, see `Confinement`. Raise OSError on failure.
     """
     os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
     if private_network:
-        assert level == "bwrap", "only `enter_sandbox` waits for the network and the cgroups"
-        private_network.activate(cgroup_files)
-    else:
-        for cgroup_file in cgroup_files:
-            with open(cgroup_file, "w") as file:
-                file.write("0")
+        assert level == "bwrap", "only `enter_sandbox` waits for the network"
+        private_network.activate()
     _, memory, *_ = limits
     enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
     layers: list[int] = []
     private = list_private_paths(skeleton_dir) if is_strict else ()
 
     def list_masked() -> tuple[str, ...]:
-        return (*token_files, *private, *(_receive_token_files(runner) if awaits_token_files else ()))
+        awaited: tuple[str, ...] = marshal.loads(_receive_arguments(runner, "hide")) if awaits_token_files else ()
+        return (*token_files, *private, *awaited)
 
     match level:
         case "bwrap":
@@ -332,5 +278,7 @@ def confine(
             pass
         case _:
             raise ValueError(f"unknown isolation level: {level}")
-    enforcer.apply(has_user_namespace=level == "bwrap" and os.geteuid() != 0, hidden_directories=layers)
+    enforcer.apply(
+        has_user_namespace=level == "bwrap" and os.geteuid() != 0, hidden_directories=layers, job_number=job_number
+    )
     return enforcer

@@ -60,11 +60,11 @@ class LimitEnforcer:
         self._peak_memory = 0
         self._next_sample_at = 0.0
 
-    def apply(self, has_user_namespace: bool, hidden_directories: list[int]) -> None:
+    def apply(self, has_user_namespace: bool, hidden_directories: list[int], job_number: int) -> None:
         """Set the per-process limits and, in a user namespace, the job-wide process limit.
 
         Call this after entering the sandbox. `hidden_directories` are descriptors of further directories that count
-        toward the disk limit.
+        toward the disk limit. Jobs with consecutive numbers get different CPUs.
         """
         if self._disk:  # a path would not do, because steps may be able to rename its parents
             self._directories = [*(os.open(path, os.O_PATH) for path in self._paths), *hidden_directories]
@@ -76,7 +76,7 @@ class LimitEnforcer:
         if self._cpus:
             allowed_cpus = sorted(os.sched_getaffinity(0))
             count = max(1, math.ceil(self._cpus))
-            first = os.getpid() % len(allowed_cpus)  # otherwise all jobs would share the first CPUs
+            first = job_number * count % len(allowed_cpus)
             os.sched_setaffinity(0, (allowed_cpus + allowed_cpus)[first : first + count])
 
     def check_limits(self) -> str:

@@ -1,6 +1,6 @@
 """The namespace sandbox of a supervisor and its job. It is equivalent to bubblewrap's, at a tenth of the cost.
 
-The forked supervisor sandboxes itself in about two milliseconds, whereas bubblewrap would have to start a new
+The forked supervisor sandboxes itself in a few milliseconds, whereas bubblewrap would have to start a new
 interpreter. The root is read-only, and hidden directories are covered by empty directories. Only the job's directories
 are writable, at the same paths as on the host. Some other directories get private overlay mounts. If any system
 directory has an overlay, the job also gets a private root. /tmp, /dev, /proc, PIDs, IPC and the hostname are private.
@@ -83,15 +83,11 @@ def build_shm_options(memory: int) -> str:
     return f"mode=1777,size={max(memory - _SHARED_MEMORY_SPARE, memory // 2)}" if memory else "mode=1777"
 
 
-def enter_network(private_network: PrivateNetwork, subordinate: SubordinateIds = ()) -> None:
-    """Enter a job's private network, and the user namespace that owns it. Raise OSError on failure."""
+def enter_network(private_network: PrivateNetwork, subordinate: SubordinateIds = ()) -> ShiftedRoot | None:
+    """Enter a job's private network, before the job is known. See `_become_init`. Raise OSError on failure."""
     _enter_namespaces(CLONE_NEWNET, subordinate)
     private_network.connect()
-
-
-def create_shifted_root(subordinate: SubordinateIds) -> ShiftedRoot | None:
-    """Return the user namespace for a job, if this process is root and the job has subordinate IDs."""
-    return ShiftedRoot(subordinate) if subordinate and os.geteuid() == 0 else None
+    return _become_init(subordinate, [private_network.helper_pid])
 
 
 def _enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
@@ -133,7 +129,7 @@ def enter_sandbox(
 
     `memory` is the job's memory limit. A `private_network` must have been entered with `enter_network`, and activated.
     `overlay_dirs` are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`.
-    `subordinate` IDs become the job's users, in `shifted_root` if that was created in advance. With them,
+    `subordinate` IDs become the job's users, in the `shifted_root` that `enter_network` returned. With them,
     `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
     `aliases` pairs directories with additional paths to mount them on.
     `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `list_masked` is called as
@@ -146,9 +142,10 @@ def enter_sandbox(
     is_root = os.geteuid() == 0
     if not private_network:
         _enter_namespaces(0 if network else CLONE_NEWNET, subordinate)
+        shifted_root = _become_init(subordinate, [])
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
-    if shifted_root := shifted_root or create_shifted_root(subordinate):
+    if shifted_root:
         shifted_root.shift_files()
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
     devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
@@ -170,7 +167,7 @@ def enter_sandbox(
     )
     if private_network:
         private_network.wait_until_active()
-    _fork_init([private_network.helper_pid] if private_network else [])
+    mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
     if shifted_root:
         shifted_root.enter()
     elif is_root:
@@ -219,10 +216,13 @@ def _build_mounts(
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
     spare_disk = create_empty_tree(f"{layers_dir}/mnt")
-    copied_devices = {path: os.stat(path) for path in devices if os.geteuid() == 0 and _is_device(path)}
+    # Root copies devices. An unused clone would be expensive, because closing it waits for an RCU grace period.
+    originals = {path: os.open(path, os.O_PATH) for path in devices if os.geteuid() == 0 and _is_device(path)}
     mounted = sorted({job_dir, *shown, *devices})
     mount_points = {path: os.path.isdir(path) for path in mounted if os.path.exists(path)}
-    trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}
+    trees = {
+        path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points if path not in originals
+    }
     private = [(path, clone_tree(tmp)) for path in PRIVATE_DIRS if os.path.isdir(path)]
     # A device on a read-only mount can still be written to, but its owner and permissions cannot be changed.
     for path in (trees.keys() & {*shown, *devices}) - overlays.keys():
@@ -239,10 +239,14 @@ def _build_mounts(
     masks.cover_directories()
     covers = [path for path in sorted({*hidden, "/dev"}) if _mount_tmpfs(path, _EMPTY_TMPFS_OPTIONS)]
     for path, is_dir in mount_points.items():
-        if path not in copied_devices or not copy_device(path, copied_devices[path]):
+        if path in originals:
+            if not copy_device(path, os.stat(originals[path])):
+                trees[path] = clone_tree(f"/proc/self/fd/{originals[path]}")  # read-only, like all of the old root
+            os.close(originals.pop(path))
+        if path in trees:
             _create_mount_point(path, is_dir)
             attach_tree(trees[path], path)
-        os.close(trees[path])
+            os.close(trees[path])
         covers += [
             hidden_path
             for hidden_path in sorted(hidden)
@@ -362,11 +366,13 @@ def _replace_resolv_conf() -> None:
     os.close(tree)
 
 
-def _fork_init(helpers: list[int]) -> None:
-    """Fork PID 1 of a new PID namespace and return in it. The parent waits outside, then exits.
+def _become_init(subordinate: SubordinateIds, helpers: list[int]) -> ShiftedRoot | None:
+    """Fork PID 1 of a new PID namespace and return in it, with the job's user namespace if root needs one.
 
-    It also waits for its other children, the `helpers`, because orphans make the fork server scan all processes.
+    The parent waits outside, then exits. It also waits for its other children, the `helpers`, because orphans make the
+    fork server scan all processes.
     """
+    shifted_root = ShiftedRoot(subordinate) if subordinate and os.geteuid() == 0 else None
     unshare(CLONE_NEWPID)
     inner = os.fork()
     if inner:
@@ -374,7 +380,7 @@ def _fork_init(helpers: list[int]) -> None:
         for pid in (inner, *helpers):
             os.waitpid(pid, 0)
         os._exit(0)
-    mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
+    return shifted_root
 
 
 def _remount_read_only(path: str) -> None:

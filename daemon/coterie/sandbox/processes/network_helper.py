@@ -6,9 +6,8 @@ to the job. It also maintains either the firewall of the strict sandbox or the d
 processes are in the job's cgroups and exit with the supervisor.
 
 The supervisor first sends descriptors for its user and network namespaces, followed by the sockets for the diversion.
-Its second message says that the job is starting, and has its PID and descriptors for the job's `cgroup.procs` files.
-The only reply, to the second message, is ACTIVE_REPLY or an error message. The supervisor then sends sockets that
-listen in the job's network, each with the host port to forward to.
+Its second message says that the job is starting. The only reply, to the second message, is ACTIVE_REPLY or an error
+message. The supervisor then sends sockets that listen in the job's network, each with the host port to forward to.
 """
 
 import errno
@@ -70,44 +69,44 @@ def serve(
         slirp = _start_slirp(program, namespaces, shown, hidden, rules)
     except OSError as error:
         slirp = error  # the supervisor reads no reply before its job starts
+    slots, started = threading.BoundedSemaphore(CONNECTIONS_MAX), threading.Event()
+    for listener, connect in listeners:
+        _start_thread(partial(_accept, listener, connect, slots))
+    if rules:
+        _start_thread(partial(_follow_changes, rules, started))
     try:
-        message, cgroups, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, _DESCRIPTORS_MAX)
-        if not message:
+        if not supervisor.recv(_MESSAGE_BYTES_MAX):
             return
         if isinstance(slirp, OSError):
             raise slirp
         if slirp.poll() is not None:
             raise OSError(errno.ESRCH, "it has exited")
-        _join_cgroups(cgroups, (marshal.loads(message), os.getpid(), slirp.pid))
         if rules:
             rules.update()
-            threading.Thread(target=rules.follow_changes, daemon=True).start()
         supervisor.send(ACTIVE_REPLY)
     except (BrokenPipeError, ConnectionResetError):
         return  # a spare supervisor was discarded
     except OSError as error:
         supervisor.send(str(error.strerror).encode())
         return
-    slots = threading.BoundedSemaphore(CONNECTIONS_MAX)
+    started.set()
     while True:
-        for listener, connect in listeners:
-            threading.Thread(target=_accept, args=(listener, connect, slots), daemon=True).start()
         message, descriptors, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, 1)
         if not message:
             slirp.kill()
             slirp.wait()
             return
-        listeners = [(socket.socket(fileno=descriptors[0]), partial(_connect_to_port, marshal.loads(message)))]
+        connect = partial(_connect_to_port, marshal.loads(message))
+        _start_thread(partial(_accept, socket.socket(fileno=descriptors[0]), connect, slots))
 
 
-def _join_cgroups(descriptors: list[int], pids: tuple[int, ...]) -> None:
-    try:
-        for descriptor in descriptors:
-            for pid in pids:
-                os.write(descriptor, str(pid).encode())
-            os.close(descriptor)
-    except OSError as error:
-        raise OSError(error.errno, f"cannot join the job's cgroups: {error.strerror}") from error
+def _start_thread(function: Callable[[], None]) -> None:
+    threading.Thread(target=function, daemon=True).start()
+
+
+def _follow_changes(rules: Firewall | MachinePorts, started: threading.Event) -> None:
+    started.wait()  # a spare supervisor can be idle for days
+    rules.follow_changes()
 
 
 def _start_slirp(

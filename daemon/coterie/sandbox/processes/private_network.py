@@ -75,16 +75,9 @@ class PrivateNetwork:
         for descriptor in descriptors:
             os.close(descriptor)
 
-    def activate(self, cgroup_files: Sequence[str] = ()) -> None:
-        """Ask the helper to bring the rules up to date, because a job is about to start.
-
-        It also moves this process and the network's processes into the job's cgroups. The kernel makes whoever does
-        that wait for about as long as the job's mounts take.
-        """
-        descriptors = [os.open(path, os.O_WRONLY | os.O_CLOEXEC) for path in cgroup_files]
-        self._send(marshal.dumps(os.getpid()), descriptors)
-        for descriptor in descriptors:
-            os.close(descriptor)
+    def activate(self) -> None:
+        """Ask the helper to bring the rules up to date, because a job is about to start."""
+        self._send(b"activate", [])
 
     def wait_until_active(self) -> None:
         """Wait for the helper to complete `connect` and `activate`. Raise OSError if it has failed."""
