@@ -32,8 +32,8 @@ from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed, explain_os_error
-from coterie.system.error_boundaries import INTERNAL_ERROR_MESSAGE
-from coterie.system.exception_groups import find_user_error, flatten_exceptions, unwrap_single
+from coterie.system.error_boundaries import InternalError, contain_errors
+from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
@@ -166,7 +166,7 @@ class CommitWorkflows:
 
     async def build_run(self, path: str, event: RepositoryEvent, earlier: int = 0) -> Submit:
         """Plan one workflow, of which `earlier` runs are planned but not submitted. Raise UserError on failure."""
-        with _contain_errors(path):
+        with _contain_planning_errors(path):
             return await self._build_run(path, event, earlier)
 
     async def _build_run(self, path: str, event: RepositoryEvent, earlier: int) -> Submit:
@@ -282,7 +282,7 @@ class CommitWorkflows:
             names.add(name)
             request = self.build_request(path, {**files, path: text}, event)
             try:
-                with _contain_errors(path):
+                with _contain_planning_errors(path):
                     await registry.ensure_registered(
                         name,
                         replace(request, git=request.git | RunMetadata(repository_owner_id=owner_id).drop_empty()),
@@ -378,20 +378,16 @@ class CommitWorkflows:
 
 
 @contextmanager
-def _contain_errors(path: str) -> Generator[None]:
-    """Convert every exception to a UserError. A commit must not crash this poller, and each one that replaces it."""
+def _contain_planning_errors(path: str) -> Generator[None]:
+    """Like `contain_errors`, but a fault of this machine is retried instead of being reported for the commit."""
     try:
-        yield
-    except UserError:
-        raise
-    except Exception as error:
-        if user_error := find_user_error(error):
-            raise user_error from None
-        log.exception("cannot plan a workflow", workflow=path)
-        for inner in flatten_exceptions(error):
+        with contain_errors():
+            yield
+    except InternalError as error:
+        for inner in flatten_exceptions(error.__cause__ or error):
             if isinstance(inner, OSError) and inner.errno not in _PATH_ERRNOS:
                 raise explain_os_error(inner) or TryLater(f"cannot plan {path}: {inner.strerror}") from error
-        raise UserError(INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(error)).__name__)) from error
+        raise
 
 
 def _is_started(path: str, text: str, event: RepositoryEvent) -> bool:
@@ -413,7 +409,7 @@ def _get_id(account: Json) -> str:
 def _parse(path: str, text: str) -> tuple[Trigger, ...] | UserError:
     """Return a workflow's triggers or its error. Most commits leave the workflows unchanged."""
     try:
-        with _contain_errors(path):
+        with _contain_planning_errors(path):
             return parse_triggers(path, text)
     except UserError as error:
         return error.with_traceback(None)
