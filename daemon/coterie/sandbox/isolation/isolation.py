@@ -409,7 +409,7 @@ def _list_python_paths(prefix: str) -> Iterable[str]:
 
 def is_user_prefix(prefix: str) -> bool:
     """Return whether a prefix is `~/.local`, which also has the data of the user's other programs, such as keyrings."""
-    return any(os.path.realpath(f"{home}/.local") == os.path.realpath(prefix) for home in get_user_homes())
+    return os.path.realpath(prefix) in (os.path.realpath(f"{home}/.local") for home in get_user_homes())
 
 
 def _find_data_dirs() -> Iterator[Path]:

@@ -9,11 +9,12 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from itertools import groupby
 from typing import Final
 
 from coterie.sandbox.isolation.conda_logins import CACHED_FILES_MAX, list_conda_files_with_logins
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
-from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchain_dirs, find_toolchains, get_user_homes
+from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchains, get_user_homes, list_extra_dirs
 from coterie.sandbox.processes.masking import PROGRAM_DIRS
 
 SETTINGS_BYTES_MAX: Final = 1024 * 1024
@@ -71,6 +72,13 @@ _SYSTEM_FILES: Final = {
     **dict.fromkeys(("etc/environment", "etc/profile.d"), _SECRET_VARIABLE),
     "etc/maven/settings.xml": _MAVEN_LOGIN,
 }
+_PATHS_BY_ENTRY: Final = {
+    entry: frozenset(paths)
+    for entry, paths in groupby(
+        sorted(_SYSTEM_FILES, key=lambda path: path.split("/")), lambda path: path.split("/")[0]
+    )
+}
+"""Those paths by their first component. Most of the directories that are searched before a job have none of them."""
 _SYSTEM_PREFIXES: Final = frozenset({"/", "/usr", "/usr/local"})
 _PROGRAM_LINK_DIRS: Final = frozenset({"alternatives", "profiles"})
 """The links in these directories of /etc lead to whole installations, on Debian and on NixOS."""
@@ -104,12 +112,13 @@ def _find_installations(settings: IsolationSettings, search_path: str) -> set[st
     entries |= set(map(os.path.realpath, entries))
     installations = {*map(os.path.dirname, entries), *list_runtime_paths()}
     installations |= {entry for entry in entries if not entry.endswith(("/bin", "/sbin"))}
-    roots = {root for _, root in find_toolchains(homes)}
+    toolchains = list(find_toolchains(homes))
+    roots = {root for _, root in toolchains}
     roots |= {package for entry in entries if (package := find_package_dir(f"{entry}/")) != f"{entry}/"}
     # A conda environment on the search path leads to the installation that manages it.
     roots |= {base for base, separator, _ in (entry.rpartition("/envs/") for entry in entries) if base and separator}
 
-    _, extra_dirs = find_toolchain_dirs(homes)
+    extra_dirs = (path for toolchain, _ in toolchains for path in list_extra_dirs(toolchain, homes))
     installations.update(roots, _expand(extra_dirs, "*"), _expand(map(str, settings.tool_caches), "*/*/*"))
     installations.update(*(_expand(roots - set(homes), pattern) for pattern in _INSTALLATIONS))
     installations.update(_expand(installations, "envs/*"))
@@ -144,12 +153,12 @@ def _list_token_files(installation: str, patterns: Mapping[str, re.Pattern[str]]
         yield from list_conda_files_with_logins(installation)
     if ".git" in names:
         yield from _list_git_files_with_logins(f"{installation}/.git")
-    for name, pattern in patterns.items():
-        if name.partition("/")[0] in names:
+    for entry_name in names & _PATHS_BY_ENTRY.keys():
+        for name in _PATHS_BY_ENTRY[entry_name] & patterns.keys():
             path = f"{installation}/{name}"
             is_searched = name not in _ONLY_AS_FILES and os.path.isdir(path)
             files = [f"{path}/{entry}" for entry in _list_names(path)] if is_searched else [path]
-            yield from (file for file in files if _contains(file, pattern))
+            yield from (file for file in files if _contains(file, patterns[name]))
 
 
 def _list_settings_with_logins(directory: str, shown: Iterable[str]) -> Iterator[str]:

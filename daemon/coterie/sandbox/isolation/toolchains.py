@@ -119,13 +119,13 @@ def find_toolchain_dirs(
             roots += (path.rstrip("/") for pattern in patterns for path in glob(f"{escape(directory)}/{pattern}/"))
         elif toolchain.root not in _PARTIALLY_EXPOSED:
             roots.append(directory)
-        read_only_paths += (
-            path
-            for home in homes
-            for extra_dir in toolchain.extra_dirs
-            if os.path.exists(path := os.path.join(home, extra_dir))
-        )
+        read_only_paths += list_extra_dirs(toolchain, homes)
     return roots, read_only_paths
+
+
+def list_extra_dirs(toolchain: Toolchain, homes: Iterable[str]) -> Iterator[str]:
+    """Return the existing paths that a toolchain needs besides its root."""
+    return filter(os.path.exists, (os.path.join(home, name) for home in homes for name in toolchain.extra_dirs))
 
 
 def build_toolchain_variables(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
