@@ -2,6 +2,9 @@
 
 Jobs alternate between the two versions, so that system load affects both equally. On a busy machine, only CPU time is
 comparable.
+
+The release loads its modules faster, because it patches `dataclasses` to cache generated code. `coterie run` is
+therefore also compared with the release without that patch, which isolates the cost of what was added since.
 """
 
 import re
@@ -30,6 +33,7 @@ from coterie.client.calls.client import Client
 ROUNDS: Final = {Effort.QUICK: 7, Effort.NORMAL: 25, Effort.LONG: 200}
 PAUSE_S: Final = 0.3
 """The time after a job in which a daemon cleans up and prepares for the next one."""
+CODE_CACHE_MODULE: Final = "daemon/coterie/system/generated_code.py"
 SCRIPT: Final = 'echo "started at ${EPOCHREALTIME/,/.}"'
 STAMP: Final = re.compile(rb"started at (\d+\.\d+)")
 
@@ -68,13 +72,15 @@ def time_submitted_job(client: Client, daemon: psutil.Process) -> Sample:
     return Sample(float(STAMP.findall(b"".join(client.log(run, "job", None, follow=False)))[0]) - start_s, cpu_s)
 
 
-def compare(title: str, timers: Sequence[Callable[[], Sample]], rounds: int) -> Iterator[Figure]:
+def compare(
+    title: str, timers: Sequence[Callable[[], Sample]], rounds: int, baseline: str = RELEASE
+) -> Iterator[Figure]:
     """Report the medians of this version beside those of the release. The goal applies to the start of the step."""
     _, *samples = ([timer() for timer in timers] for _ in range(rounds + 1))  # the first round fills caches
     for index, clock in enumerate(("until the first step", "CPU time of the whole job")):
         value, floor = (1e3 * statistics.median(pair[side][index] for pair in samples) for side in (0, 1))
         goal = None if index else TIMES_RELEASE_MAX * floor
-        yield Figure(what=f"{title}, {clock}", value=value, unit="ms", goal=goal, floor=floor, floor_is=RELEASE)
+        yield Figure(what=f"{title}, {clock}", value=value, unit="ms", goal=goal, floor=floor, floor_is=baseline)
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
@@ -85,6 +91,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
         (tree / "ci.yml").write_text(make_workflow(SCRIPT))
         timers = [partial(time_local_job, version, tree) for version in versions]
         yield from compare("coterie run", timers, ROUNDS[effort])
+        (folder / "source" / CODE_CACHE_MODULE).write_text("from contextlib import nullcontext as cache_generated_code")
+        yield from compare("coterie run", timers, ROUNDS[effort], f"{RELEASE} without its code cache")
         daemons = [stack.enter_context(version.run_daemon({"isolation": "auto"})) for version in versions]
         yield from compare("a daemon", [partial(time_submitted_job, *daemon) for daemon in daemons], ROUNDS[effort])
 

@@ -12,6 +12,7 @@ import re
 import shlex
 import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -44,6 +45,7 @@ PAUSE_S: Final = IDLE_S + 0.5
 """The idle time after a job. Before it has passed, a daemon has only the spare copies that the job did not take."""
 WORKFLOW_FILE: Final = ".github/workflows/replay.yml"
 TRIGGERS: Final = {"push": {"branches": ["main"]}, "pull_request": None}
+HASHED_FILE: Final = re.compile(r"hashFiles\('([^']+)'\)")
 STEP_START: Final = re.compile(r"^(\S+) ##\[group\](Post )?Run (actions/)?", re.MULTILINE)
 
 
@@ -77,10 +79,31 @@ def build_events(tree: WorkTree, project: Path, job: object, count: int) -> Iter
         yield Event("push", base)
 
 
-def time_limit(tree: WorkTree, scripts: list[str], event: Event) -> float:
+def time_limit(tree: WorkTree, scripts: list[str], event: Event, **variables: str) -> float:
     tree.git("checkout", "--quiet", "--force", event.commit)
-    env = {**os.environ, "CI": "true"}
+    env = {**os.environ, "CI": "true", **variables}
     return sum(time_command(["bash", "-ec", script], tree.directory, env).elapsed for script in scripts)
+
+
+def time_clean(tree: WorkTree, scripts: list[str], cache: Mapping[str, str], event: Event) -> float:
+    """Time only the `run` steps, with the files that a job may have: a checkout, its cache, and an empty HOME.
+
+    No runner that keeps one job's other files from the next can be faster. As on GitHub, a cache is saved once per key,
+    and a merge cannot restore that of its pull request.
+    """
+    caches, path = tree.directory.with_name("caches"), cache["path"]
+    tree.git("checkout", "--quiet", "--force", event.commit)
+    tree.git("clean", "-xdffq")
+    caches.mkdir(exist_ok=True)
+    exact = caches / tree.git("hash-object", HASHED_FILE.findall(cache["key"])[0])
+    fallbacks = sorted(caches.iterdir(), key=os.path.getmtime)[-1:] if "restore-keys" in cache else []
+    for archive in [exact] if exact.exists() else fallbacks:
+        subprocess.run(["tar", "-xf", archive], cwd=tree.directory, check=True)
+    with tempfile.TemporaryDirectory(dir=caches.parent) as home:
+        elapsed_s = time_limit(tree, scripts, event, HOME=home, TMPDIR=home)
+    if event.name == "push" and not exact.exists():
+        subprocess.run(["tar", "--posix", "-cf", exact, path], cwd=tree.directory, check=True)
+    return elapsed_s
 
 
 def time_act(tree: WorkTree, folder: Path, event: Event) -> float:
@@ -147,6 +170,7 @@ def report(name: str, times: Mapping[Event, Mapping[str, float]], reused: set[Ev
     means = {key: statistics.mean(row[key] for row in times.values()) for key in next(iter(times.values()))}
     figure = partial(Figure, what=f"{name}: mean without reuse", value=means["coterie"], unit="s")
     yield figure(goal=TIMES_LIMIT_MAX * means["limit"], floor=means["limit"], floor_is="a warm directory")
+    yield figure(floor=means["clean"], floor_is="the commands alone, in a clean directory")
     if "act" in means:
         yield figure(goal=means["act"], floor=means["act"], floor_is="act on the host")
     merges = [event for event in times if event.name == "push"]
@@ -159,14 +183,18 @@ def report(name: str, times: Mapping[Event, Mapping[str, float]], reused: set[Ev
 
 def replay(project: Path, count: int) -> Iterator[Figure]:
     [job] = yaml.safe_load((project / "replay.yml").read_text())["jobs"].values()
+    scripts = [step["run"] for step in job["steps"] if "run" in step]
+    [cache] = (step["with"] for step in job["steps"] if step.get("uses", "").startswith("actions/cache@"))
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coterie-bench-")))
-        tree, warm = WorkTree.create(folder / "tree"), WorkTree(folder / "warm")
+        tree, warm, clean = WorkTree.create(folder / "tree"), WorkTree(folder / "warm"), WorkTree(folder / "clean")
         profiles, not_reused = dict[Event, Profile](), dict[Event, Profile]()
         events = list(build_events(tree, project, job, count))
-        tree.git("worktree", "add", "--quiet", "--detach", str(warm.directory), events[0].commit)
+        for copy in (warm, clean):
+            tree.git("worktree", "add", "--quiet", "--detach", str(copy.directory), events[0].commit)
         timers: dict[str, Timer] = {
-            "limit": partial(time_limit, warm, [step["run"] for step in job["steps"] if "run" in step]),
+            "limit": partial(time_limit, warm, scripts),
+            "clean": partial(time_clean, clean, scripts, cache),
             **({"act": partial(time_act, tree, folder / "act")} if shutil.which(ACT) else {}),
             "coterie": stack.enter_context(serve_coterie(tree, folder / "plain", profiles, reuses=False)),
             "reuse": stack.enter_context(serve_coterie(tree, folder / "reuse", not_reused, reuses=True)),
