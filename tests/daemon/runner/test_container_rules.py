@@ -1,5 +1,6 @@
 """Tests the rules for container options: resource limits, and options that would escape the sandbox."""
 
+import resource
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from coterie.runner.containers.pulls import validate_image_name
 from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.containers.services import remove_fixed_ports
 from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
@@ -56,6 +58,11 @@ def test_gpus_option_stands_for_the_reserved_gpus(level: Level) -> None:
     assert rules.build_enforced_options()[-3:] == [*devices, "--env=ROCR_VISIBLE_DEVICES=0"]
     with pytest.raises(JobStepFailed, match="add the label `gpu`"):
         make_rules().parse_options("--gpus all")
+
+
+def test_the_ulimit_of_a_build_is_capped_at_the_hard_limit() -> None:
+    options = parse_options(["--ulimit", "nofile=64:99999999999", "."], print)
+    assert f"--ulimit=nofile=64:{resource.getrlimit(resource.RLIMIT_NOFILE)[1]}" in options.podman_options
 
 
 def test_a_job_without_limits_sets_none() -> None:

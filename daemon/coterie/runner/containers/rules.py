@@ -6,7 +6,6 @@ directories. A job's own engine is inside the sandbox, so it accepts every optio
 
 import os
 import re
-import resource
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from coterie.runner.containers.docker_client import find_daemon_variables
 from coterie.runner.containers.engine import Engine
 from coterie.runner.containers.gpu_options import build_gpu_options
 from coterie.runner.containers.job_engine import JobEngine
+from coterie.runner.containers.ulimits import lower_ulimit
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
@@ -93,12 +93,7 @@ class ContainerRules:
 
     def _lower_ulimit(self, text: str) -> str:
         """Reduce a ulimit to the job's. The engine's hook does that only for a container's first process."""
-        if not (match := _ULIMIT.fullmatch(text)) or not hasattr(resource, kind := f"RLIMIT_{match[2].upper()}"):
-            return text
-        own = {"nofile": self.limits.files, "fsize": self.limits.disk, "nproc": self.limits.processes}.get(match[2])
-        bounds = (own or -1, resource.getrlimit(getattr(resource, kind))[1])
-        values = (min((n for n in (int(value), *bounds) if n >= 0), default=-1) for value in match[3].split(":"))
-        return match[1] + ":".join(map(str, values))
+        return lower_ulimit(text, nofile=self.limits.files, fsize=self.limits.disk, nproc=self.limits.processes)
 
     def _isolate_option(self, name: str, value: str) -> list[str]:
         if name in _ALLOWED_FLAGS:
@@ -186,7 +181,6 @@ def _is_tmpfs_mount(text: str) -> bool:
 
 
 _TMPFS_FIELD: Final = re.compile(r"type=tmpfs|(destination|dst|target|tmpfs-size|tmpfs-mode)=[\w./-]+|readonly|ro")
-_ULIMIT: Final = re.compile(r"((?:--ulimit=)?([a-z]+)=)(-?\d{1,20}(?::-?\d{1,20})?)", re.ASCII)
 _SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([kmgtp]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
 _UNITS: Final = ("", "k", "m", "g", "t", "p")
 

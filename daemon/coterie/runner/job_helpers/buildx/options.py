@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from coterie.runner.containers.image_names import normalize_image_name
+from coterie.runner.containers.ulimits import lower_ulimit
 from coterie_protocols.errors import UserError
 
 _SAME_IN_PODMAN: Final = ("add-host", "build-arg", "build-context", "label", "shm-size", "ssh", "ulimit")
@@ -129,6 +130,7 @@ def parse_options(arguments: Sequence[str], warn: Callable[[str], None]) -> Buil
 
 def _translate(given: argparse.Namespace) -> tuple[str, ...]:
     given.add_host = [host.replace("=", ":", 1) for host in given.add_host]
+    given.ulimit = map(lower_ulimit, given.ulimit)
     options = [f"--{name}={value}" for name in _SAME_IN_PODMAN for value in getattr(given, name.replace("-", "_"))]
     options += map(_translate_secret, given.secret)
     if given.network not in ("", "default"):
