@@ -22,7 +22,7 @@ from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.secret_usage import mentions_token
-from coterie_protocols.workflow.token_permissions import requests_identity
+from coterie_protocols.workflow.token_permissions import WRITE_ALL, requests_identity, resolve_permissions
 from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
 
 _CHECK_RUN_ID: Final = re.compile(r"(?<![\w.-])job(?:\.check_run_id(?![\w-])|\['check_run_id'\])", re.IGNORECASE)
@@ -128,6 +128,10 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             # Without a known use, even in the steps that will be skipped, the permission may be for any step.
             problem = "OpenID Connect tokens (id-token: write) are not available"
             yield Obstacle("token", problem, capabilities.identity_fix, is_conditional=not _uses_identity(steps))
+    for login in filter(_needs_identity, reachable):
+        if not _may_have_identity(job):
+            problem = "a login needs an OpenID Connect token, which the job may not request"
+            yield Obstacle("token", problem, "add `id-token: write` to its `permissions`", login.is_conditional)
     if capabilities.token_fix and _uses_token(job, steps):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
     if _uses_check_run_id(job, steps):
@@ -156,6 +160,25 @@ def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
 def _uses_identity(steps: Iterable[Step]) -> bool:
     texts = (text for step in steps for text in (step.uses or "", step.run or "", *step.with_, *step.with_.values()))
     return any(map(_IDENTITY_USE.search, texts))
+
+
+def _may_have_identity(job: InspectedJob) -> bool:
+    is_callable = any(trigger.event == "workflow_call" for trigger in job.submission.plan.triggers)
+    permissions = resolve_permissions(job.submission, job.planned.job, caller=WRITE_ALL if is_callable else None)
+    return permissions.get("id-token") == "write"
+
+
+def _needs_identity(step: ReachableStep) -> bool:
+    """Return whether a step fails without a token. The action for AWS can also use the machine's credentials."""
+    match step.action.key if step.action and not step.may_fail else "":
+        case "hashicorp/vault-action":
+            return step.inputs.get("method") == "jwt" and "jwtprivatekey" not in step.inputs
+        case "google-github-actions/auth":
+            return "workload_identity_provider" in step.inputs and "credentials_json" not in step.inputs
+        case "azure/login":
+            return "client-id" in step.inputs and step.inputs.keys().isdisjoint(("creds", "auth-type"))
+        case _:
+            return False
 
 
 def _uses_check_run_id(job: InspectedJob, steps: Sequence[Step]) -> bool:

@@ -60,10 +60,11 @@ def predict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Predict:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setattr(Machine, "can_switch_users", False)
 
-    def predict(steps: str, job: str = "", level: str = "landlock", **facts: object) -> list[str]:
+    def predict(steps: str, job: str = "", level: str = "landlock", on: str = "push", **facts: object) -> list[str]:
         machine = Machine(RunnerSettings(), "")
         vars(machine).update(_isolation=Isolation(Confinement(level)), packages={"curl"}, docker_error="", **facts)
-        plan = plan_workflow("ci.yml", text := make_single_job_workflow(steps, job=job), event="push")
+        text = make_single_job_workflow(steps, job=job).replace("on: push", f"on: {on}", 1)
+        plan = plan_workflow("ci.yml", text, event="push")
         submission = Submission(plan, "push", {}, {}, RunMetadata(ref="refs/heads/main"), {"ci.yml": text})
         capabilities = Capabilities(lambda _: (), False, (), machine, "", "")
         obstacles = find_obstacles([InspectedJob("it", plan.jobs[0], submission)], capabilities, tmp_path)
@@ -181,6 +182,7 @@ def test_reports_missing_plugins_of_the_client(predict: Predict) -> None:
     compose, buildx = (f"docker {name} is not installed on this machine" for name in ("compose", "buildx"))
     assert predict(steps, job_engine_remedy="") == [compose]
     assert predict(steps, level="host") == [buildx, compose]
+    assert predict(run("docker scout cves"), job_engine_remedy="") == ["docker scout is not installed on this machine"]
     bake = "docker buildx bake is not available in the job's own engine"
     assert predict("- uses: docker/bake-action@v6", job_engine_remedy="") == [bake]
     assert predict("- uses: docker/setup-compose-action@v1\n" + steps, job_engine_remedy="") == []
@@ -192,6 +194,24 @@ def test_finds_a_plugin_where_the_job_would(predict: Predict, tmp_path: Path) ->
     assert predict(run("docker compose up"), level="host") == []
 
 
+@pytest.mark.parametrize(
+    ("action", "with_token", "with_key"),
+    [
+        ("hashicorp/vault-action", "method: jwt", "method: jwt, jwtPrivateKey: a"),
+        ("google-github-actions/auth", "workload_identity_provider: a", "credentials_json: a"),
+        ("Azure/login", "client-id: a", "creds: a"),
+    ],
+)
+def test_reports_a_login_without_the_permission(predict: Predict, action: str, with_token: str, with_key: str) -> None:
+    problem = "a login needs an OpenID Connect token, which the job may not request"
+    step = f"- uses: {action}@v3\n  with: {{%s}}"
+    assert predict(step % with_token) == [problem]
+    assert predict(step % with_key) == []
+    assert predict(step % with_token, on="[push, workflow_call]") == []  # the caller may grant it
+    for permissions in ("write-all", "{id-token: write}"):
+        assert problem not in predict(step % with_token, f"permissions: {permissions}")
+
+
 BUILD = "- uses: docker/build-push-action@v6\n  with: "
 
 
@@ -199,6 +219,11 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
     ("steps", "problem"),
     [
         (run("docker container top web"), "docker top is not"),
+        (run("docker run --device /dev/ptmx:/dev/a app"), "hides /dev/ptmx"),
+        (run("docker run --device=/dev/missing0 app"), "has no /dev/missing0"),
+        (run("docker run --device /dev/null --device /dev/tty$N app"), ""),
+        (run("docker run --name a --net=host app; docker run --network container:a app"), "cannot join the network"),
+        (run("docker run --name a app; docker run --network container:a app"), ""),
         (run("docker swarm init"), "docker swarm init is not"),
         (run("docker run --pid host app"), "--pid host is not"),
         (run("docker run --link=db app"), "--link is not"),
@@ -259,6 +284,8 @@ def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, pr
         ("ENV A=${B#v}", "variable modifier", False),
         ("COPY a /app/a\nRUN --mount=type=cache,target=/app true", "target of a RUN mount", True),
         ("RUN --mount=type=tmpfs,target=/tmp true", "target of a RUN mount", True),
+        ("COPY .npmrc* ./", "select no file", True),
+        ("COPY .npmrc* Docker* ./", "", False),
         ("VOLUME /data\nRUN chown 1 /data", "VOLUME", True),
         ("ARG A=1\nFROM base\nRUN echo $A", "ARG of a parent", True),
         ("FROM alpine\nRUN --mount=from=base,target=/m true", "cached stage", True),

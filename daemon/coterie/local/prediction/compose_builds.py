@@ -22,6 +22,7 @@ class ComposeService:
     """Empty if the command only builds."""
     build: _Mapping
     """Empty if the command does not build the service."""
+    context: str
     dockerfile: str
     may_skip_build: bool
     """Whether Compose may find or pull the image instead."""
@@ -48,11 +49,13 @@ def list_compose_services(arguments: Sequence[str], directory: str, files: Repos
     named = [name for name in services if name in operands]
     for name in (named or [name for name in services if "profiles" not in services[name]])[:SERVICES_MAX]:
         service, dockerfile = services[name], ""
-        if build := _as_mapping(None if "--no-build" in operands else service.get("build")):
-            path = os.path.join(base, _get_text(build, "context"), _get_text(build, "dockerfile") or "Dockerfile")
+        build = _as_mapping(None if "--no-build" in operands else service.get("build"))
+        context = os.path.join(base, _get_text(build, "context"))
+        if build:
+            path = os.path.join(context, _get_text(build, "dockerfile") or "Dockerfile")
             dockerfile = _get_text(build, "dockerfile_inline") or files.read(directory, path)
         may_skip = "image" in service and command != "build" and "--build" not in operands
-        yield ComposeService({} if command == "build" else service, build, dockerfile, may_skip)
+        yield ComposeService({} if command == "build" else service, build, context, dockerfile, may_skip)
 
 
 def _read_services(paths: Sequence[str], directory: str, base: str, files: RepositoryFiles) -> dict[str, _Mapping]:

@@ -8,6 +8,7 @@ from coterie.local.prediction.obstacle import Obstacle
 from coterie.runner.job_helpers.buildx.dockerfile import MOUNT_TARGET
 from coterie.runner.job_helpers.buildx.instructions import Instruction, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN
+from coterie.runner.job_helpers.buildx.optional_sources import remove_empty_sources
 from coterie.runner.job_helpers.buildx.stages import (
     inherit_arguments,
     list_mounted_stages,
@@ -25,6 +26,8 @@ _UNTESTED_PODMAN: Final = (4, 4)
 """From this version on, a limit without a known fix is reported only as possible."""
 _SYMBOLIC_MODE: Final = re.compile(rb"""--chmod=["']?[ugoa]*[-+=]""")
 _MODIFIER: Final = re.compile(rb"(?<!\\)\$\{\w+(?:[-+?#%/]|:\?)")
+_DEEP_WILDCARD: Final = re.compile(rb"[*?[][^\s*?[/]*/")
+"""Such a pattern is not expanded, because it can lead through any number of directories."""
 _EXPANDING: Final = (b"ADD", b"ARG", b"COPY", b"ENV", b"EXPOSE", b"FROM", b"LABEL", b"USER", b"VOLUME", b"WORKDIR")
 _SYSTEM_DIRECTORY: Final = re.compile(rb"/(?:home|root|tmp|usr/local|var/(?:cache|log|tmp))")
 
@@ -49,6 +52,16 @@ def find_dockerfile_limits(content: bytes, version: tuple[int, ...], *, is_compo
     if is_compose:
         for loss in dict.fromkeys(_list_losses(parse_instructions(content[:COMPARED_BYTES_MAX]), version)):
             yield Obstacle("tool", f"a Compose build with this Podman loses {loss}", BUILD_FIRST, is_conditional=True)
+
+
+def find_empty_copies(dockerfile: str, context: str, ignored: str, version: tuple[int, ...]) -> Iterator[Obstacle]:
+    """Report a COPY without files in a Compose build. `ignored` is the text of .dockerignore."""
+    instructions = parse_instructions(dockerfile.encode(errors="replace")[:COMPARED_BYTES_MAX])
+    shallow = [item for item in instructions if not _DEEP_WILDCARD.search(item.arguments)]
+    remaining = remove_empty_sources(shallow, context, ignored[:COMPARED_BYTES_MAX])
+    if () < version < _UNTESTED_PODMAN and len(list(remaining)) < len(shallow):
+        problem = "a Compose build with this Podman fails if the wildcards of a COPY select no file"
+        yield Obstacle("tool", problem, BUILD_FIRST, is_conditional=True)  # an earlier step may create the files
 
 
 def _list_losses(instructions: Sequence[Instruction], version: tuple[int, ...]) -> Iterator[str]:

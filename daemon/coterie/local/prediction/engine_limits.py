@@ -8,13 +8,15 @@ from itertools import pairwise
 from typing import Final
 
 from coterie.local.prediction.compose_builds import ComposeService, list_compose_services
-from coterie.local.prediction.dockerfile_limits import BUILD_FIRST, find_dockerfile_limits
+from coterie.local.prediction.dockerfile_limits import BUILD_FIRST, find_dockerfile_limits, find_empty_copies
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
 from coterie.runner.job_helpers.buildx.dockerfile import MOUNT_TARGET, adapt_dockerfile, list_flags
 from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
+from coterie.sandbox.processes.network_config import TUN_DEVICE
+from coterie.sandbox.processes.permissions import DEVICES
 from coterie_protocols.errors import UserError
 
 BUILD_CHARS_MAX: Final = 8192
@@ -42,14 +44,23 @@ _BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_in
 _NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
 _IMAGE_USER: Final = re.compile(r"^[ \t]*USER[ \t]+(\d{4,10})\b", re.I | re.M)
 _USER: Final = re.compile(r" (?:-u ?|--user[ =])(?:\$\{?(\w+)|([\d:]+))")
+_DEVICE: Final = re.compile(r" --device[ =]/dev/([\w/.-]+)(?![^\s:])")
+_GPU_DEVICES: Final = ("nvidia", "dri", "kfd")
+_NAME: Final = re.compile(r" --name[ =](\S+)")
+_NETWORK: Final = re.compile(r" --net(?:work)?[ =](\S+)")
 _HIGH_ID: Final = re.compile(r"\b\d{4,10}\b")
 _OWN_USER: Final = re.compile(r"(?:^| )(?:-u ?|--user[ =])\$(?:\(\)|\{?UID\b)")
 """The words of a command have `$()` in place of `$(id -u)`."""
 _BIND_MOUNT: Final = re.compile(r"(?:^| )(?:(?:-v ?|--volume[ =])[$./~]\S*(?<!:ro)(?!\S)|--mount[ =]\S*type=bind)")
 
 
-def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFiles) -> Iterator[Obstacle]:
-    """Yield the obstacles of a call of `docker` or `docker-compose`."""
+def find_engine_limits(
+    call: ProgramCall, machine: Machine, files: RepositoryFiles, networks: dict[str, str]
+) -> Iterator[Obstacle]:
+    """Yield the obstacles of a call of `docker` or `docker-compose`.
+
+    `networks` has the network of each container that the job has started so far, by name, and is updated.
+    """
     words = ("compose", *call.arguments) if call.program == "docker-compose" else call.arguments
     if words[:2] in (("buildx", "bake"), ("buildx", "imagetools")):
         yield _report_missing(words[:2], "use `docker buildx build`, or a machine with Docker and `isolation: host`")
@@ -61,6 +72,9 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
     elif words[:1] == ("compose",):
         for service in list_compose_services(words[1:], call.directory, files):
             yield from _inspect_service(service, machine)
+            if service.dockerfile and (context := files.find_directory(call.directory, service.context)):
+                ignored = files.read(context, ".dockerignore")
+                yield from find_empty_copies(service.dockerfile, context, ignored, machine.podman_version)
     elif words[:2] == ("network", "create"):
         for name in filter(words.__contains__, _RESERVED_NETWORKS):
             yield Obstacle("tool", f"Podman reserves the network name {name}", "give the network another name")
@@ -70,6 +84,16 @@ def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFil
             yield Obstacle("tool", problem, "filter by a label, or by name=^NAME$", is_conditional=True)
     elif words[:1] in (("run",), ("create",)):
         yield from find_container_limits(words, call.variables, machine)
+        yield from _inspect_network(" ".join(words)[:BUILD_CHARS_MAX], networks)
+
+
+def _inspect_network(command: str, networks: dict[str, str]) -> Iterator[Obstacle]:
+    network = match[1] if (match := _NETWORK.search(command)) else ""
+    if network.startswith("container:") and networks.get(network.removeprefix("container:")) == "host":
+        problem = "a container cannot join the network of one that has --network host"
+        yield Obstacle("tool", problem, "give both --network host")
+    if name := _NAME.search(command):
+        networks[name[1]] = network
 
 
 def find_container_limits(words: Sequence[str], variables: Mapping[str, str], machine: Machine) -> Iterator[Obstacle]:
@@ -81,6 +105,11 @@ def find_container_limits(words: Sequence[str], variables: Mapping[str, str], ma
         yield Obstacle("sandbox", problem, fix, is_conditional=True)
     users = {literal or variables.get(name, "")[:BUILD_CHARS_MAX] for name, literal in _USER.findall(text)}
     yield from _inspect_users(_HIGH_ID.findall(" ".join(users)), machine)
+    for name in _DEVICE.findall(text):
+        if not os.path.exists(path := f"/dev/{name}"):
+            yield Obstacle("sandbox", f"this machine has no {path}", "run the job on a machine that has the device")
+        elif name not in DEVICES and path != TUN_DEVICE and not name.startswith(_GPU_DEVICES):
+            yield Obstacle("sandbox", f"the sandbox hides {path} from containers", _USE_DOCKER)
     if "--init" in words and not machine.has_container_init:
         yield _NO_INIT
     if "--pid=host" in words or ("--pid", "host") in pairwise(words):

@@ -69,6 +69,11 @@ class RepositoryFiles:
         self._remaining_bytes -= max(len(data), _READ_BYTES_MIN)
         return data.decode("utf-8", "replace")
 
+    def find_directory(self, directory: str, path: str) -> str:
+        """Return the absolute path of a directory of the repository, or an empty string."""
+        joined = self._root / _join(directory, path)
+        return str(joined) if os.path.isdir(joined) and joined.resolve().is_relative_to(self._root) else ""
+
     def charge(self, text: str) -> str:
         """Count text that was expanded from a file as if it had been read. Return it if it is within the limit."""
         self._remaining_bytes -= len(text)

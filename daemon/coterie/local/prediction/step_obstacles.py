@@ -48,7 +48,8 @@ _DOCKER_ACTIONS: Final = {
     **dict.fromkeys(("hoverkraft-tech/compose-action", "isbang/compose-action"), ("compose", "up")),
 }
 """The Docker command that stands for what each action needs."""
-_DOCKER_PLUGINS: Final = ("buildx", "compose")
+_DOCKER_PLUGINS: Final = {"buildx": "buildx", "compose": "compose", "scout": "scout-cli", "sbom": "sbom-cli-plugin"}
+"""The plugins of the Docker client, with the names of their repositories."""
 _WITHOUT_ENGINE: Final = ("--help", "--version", "-v", "help", "manifest")
 _SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
 _KERNEL_PROGRAMS: Final = ("losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
@@ -68,6 +69,7 @@ class StepInspector:
         self._machine, self._files, self._in_container = machine, RepositoryFiles(root), in_container
         self._installed: set[str] = set()
         self._tested_dirs: set[str] = set()
+        self._networks: dict[str, str] = {}
         self._may_have_any_program = False
 
     def inspect(self, step: ReachableStep) -> Iterator[Obstacle]:
@@ -124,7 +126,7 @@ class StepInspector:
             return
         has_own_engine = machine.is_sandboxed and not remedy
         if has_own_engine and call.program != "podman":
-            yield from find_engine_limits(call, machine, self._files)
+            yield from find_engine_limits(call, machine, self._files, self._networks)
         if call.program == "docker-compose" or not has_own_engine:
             yield from self._inspect_program(call.program)
         uses_machine_docker = call.program != "podman" and not machine.is_sandboxed and machine.has_program("docker")
@@ -134,7 +136,7 @@ class StepInspector:
         if call.program != "docker" or plugin not in _DOCKER_PLUGINS or plugin in self._installed:
             return
         if not machine.has_docker_plugin(plugin):
-            fix = f"install it from https://github.com/docker/{plugin}"
+            fix = f"install it from https://github.com/docker/{_DOCKER_PLUGINS[plugin]}"
             yield Obstacle("tool", f"docker {plugin} is not installed on this machine", fix)
 
     def _inspect_service(self, call: ProgramCall) -> Iterator[Obstacle]:
