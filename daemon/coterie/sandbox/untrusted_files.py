@@ -16,7 +16,7 @@ from coterie.sandbox.processes.system_calls import detach_mount
 from coterie.sandbox.processes.users import read_subordinate_ids
 from coterie.system.symlinks import locate, resolve_links
 
-SMALL_TREE_ENTRIES: Final = 1000
+SMALL_TREE_ENTRIES: Final = 300
 """Trees with fewer entries than this are faster to remove in this process than with a subprocess."""
 SMALL_TREE_BYTES: Final = 256 * 1024**2
 """Freeing more space than this takes a noticeable time, however few files there are."""

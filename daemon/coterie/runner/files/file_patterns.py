@@ -11,8 +11,7 @@ import os
 import re
 import stat
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from coterie.runner.files.name_patterns import join_with_wildcard, parse_literal_segment, translate_segment
 
@@ -24,16 +23,14 @@ class BadFilePattern(ValueError):
     """A pattern is invalid. The message gives the reason."""
 
 
-@dataclass(frozen=True, slots=True)
-class MatchedFile:
+class MatchedFile(NamedTuple):
     """A matching file or directory. `path` is absolute, and symlinks in it are not resolved."""
 
     path: str
     is_directory: bool
 
 
-@dataclass(frozen=True, slots=True)
-class _Pattern:
+class _Pattern(NamedTuple):
     """An absolute pattern. Its regular expressions expect a slash after each path segment."""
 
     segments: tuple[str, ...]
