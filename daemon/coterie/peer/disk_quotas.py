@@ -160,6 +160,7 @@ class DiskQuotas:
             self._reserved[member] -= size
             if name is not None:
                 self.charge(name, member, size)
+        self._notify()
 
     def charge(self, name: str, member: PeerId, size: int) -> None:
         """Charge a member for a blob or another file, unless it is already charged to a member."""

@@ -114,6 +114,21 @@ def test_default_quota_is_derived_from_the_disk_size(tmp_path: Path, blobs: File
     first.put_file(blobs, make_file(tmp_path, 70), BEA)
 
 
+async def test_a_rejected_download_does_not_leave_its_member_full(tmp_path: Path, autojump_clock: MockClock) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+    sender, receiver = trio.open_memory_channel[DiskQuotaChanged](0)
+    with trio.fail_after(600):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(quotas.report_changes, sender.send, str)
+            with quotas.open_reservation(BEA) as reservation:
+                reservation.add(95)
+                with pytest.raises(QuotaExceeded):
+                    reservation.add(10)
+                assert (await receiver.receive()).reached
+            assert await receiver.receive() == DiskQuotaChanged(())
+            nursery.cancel_scope.cancel()
+
+
 async def test_reports_exhausted_quotas(tmp_path: Path, blobs: FileBlobs) -> None:
     quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
     sender, receiver = trio.open_memory_channel[DiskQuotaChanged](9)
