@@ -213,6 +213,7 @@ async def test_a_flooded_link_does_not_affect_other_links(tmp_path: Path, mock_c
         url, other = [f"{web.links.get_url(await web.push())}/session" for _ in range(2)]
         statuses = [(await fetch(web, url))[0] for _ in range(160)]
         assert (statuses[:140], statuses[150:]) == ([200] * 140, [429] * 10)
+        assert (await web.browser.get(url)).headers["retry-after"] == "20"
         assert (await fetch(web, other))[0] == 200
         mock_clock.jump(1)
         assert (await fetch(web, url))[0] == 200

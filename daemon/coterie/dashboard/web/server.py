@@ -22,6 +22,7 @@ from coterie.dashboard.guard import API_HEADERS, API_PREFIX, ON_AUTHENTICATED, P
 from coterie.dashboard.pages import CACHE_IMMUTABLE, SESSION_PATH, build_file_response
 from coterie.dashboard.web import routes
 from coterie.dashboard.web.badges import CACHE_S, Badges
+from coterie.dashboard.web.forge_usage import ACTIONS_PER_S
 from coterie.dashboard.web.limits import Budget
 from coterie.dashboard.web.sign_in import SignIn
 from coterie.dashboard.web.viewers import Viewer
@@ -36,6 +37,8 @@ CLOSING_CONNECTIONS_MAX: Final = 32
 BODY_BYTES_MAX: Final = 64 * 1024
 RECHECK_S: Final = 30.0
 """How often the viewer of an open stream or download is authorized again."""
+RETRY_AFTER_S: Final = round(1 / ACTIONS_PER_S)
+"""The time in which even the slowest rate limit admits another request."""
 # A reverse proxy may forward links, badges and assets with any prefix.
 _LINK: Final = re.compile(r"/runs/(?P<run>[a-z0-9]{1,128})/(?P<token>[A-Za-z0-9]{64,128})(?P<rest>/.*)?\Z", re.DOTALL)
 _BADGE: Final = re.compile(r"/badges/(?P<repository>[0-9a-f]{1,64})/(?P<token>[A-Za-z0-9]{1,128})\.svg\Z")
@@ -220,10 +223,12 @@ def _hide_outages(send: Send) -> Send:
 
 
 async def _send_with_defaults(send: Send, message: Message) -> None:
-    """Add the strictest value of each missing security header, and drop the daemon's warnings for its owner."""
+    """Add the strictest value of each missing security header and a retry delay, and drop the owner's warnings."""
     if message["type"] == "http.response.start":
         headers = [(name, value) for name, value in message["headers"] if name != WARNING_HEADER]
         defaults = {**API_HEADERS, "x-robots-tag": "noindex"}.items()
         headers += [(name.encode(), value.encode()) for name, value in defaults if name.encode() not in dict(headers)]
+        if message["status"] == HTTPStatus.TOO_MANY_REQUESTS:
+            headers.append((b"retry-after", b"%d" % RETRY_AFTER_S))
         message = {**message, "headers": headers}
     await send(message)
