@@ -146,6 +146,13 @@ async def test_triggers_that_are_not_served_are_named(harness: RepositoryHarness
     assert harness.service.list_repositories()[0].unserved_events == ("issues", "pull_request")
 
 
+async def test_a_trigger_with_invalid_unicode_is_rejected(harness: RepositoryHarness) -> None:
+    await add(harness, f"on: workflow_dispatch\n{JOBS}")
+    for payload, inputs in (({"ref": "\udcff"}, {}), ({}, {"name": "\udcff"})):
+        with pytest.raises(UserError, match="not valid Unicode"):
+            await harness.trigger(TriggerRequest("workflow_dispatch", payload, inputs))
+
+
 async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> None:
     work = await add(harness, f"on: workflow_dispatch\n{JOBS}")
     tagged = work.commit({"a": "1"})

@@ -1,5 +1,6 @@
 """`coterie workflow trigger`: starts the registered workflows that match an event which a user sends."""
 
+import json
 import secrets
 from collections.abc import Mapping
 from dataclasses import replace
@@ -42,7 +43,11 @@ class ManualTriggers:
         self._dispatcher = dispatcher
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
-        """Start every registered workflow whose triggers and filters match the event."""
+        """Start every registered workflow whose triggers and filters match the event. May raise UserError."""
+        try:
+            json.dumps([dict(request.payload), dict(request.inputs)], ensure_ascii=False).encode()
+        except UnicodeEncodeError:
+            raise UserError("the event's ref, payload or inputs are not valid Unicode", "pass them as UTF-8") from None
         nonce = secrets.token_hex(8)
         registrations = (
             (self._registry.get_registration(request.workflow),)
