@@ -295,6 +295,7 @@ async def test_shown_directories_keep_their_tokens_and_data_private(
     ("visible", "private"),
     [
         ("sdk/go1.22.0/VERSION", "sdk/project/main.c"),
+        (".deno/bin/deno", ".deno/location_data/origin/kv.sqlite3"),
         (".local/lib/python3.11/os.py", ".local/share/keyrings/login"),
         (".local/bin/python3.11", ".local/bin/backup"),
         ("venv/pyvenv.cfg", "venv/coterie.yaml"),

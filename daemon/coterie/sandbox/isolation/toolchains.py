@@ -67,8 +67,8 @@ _TOOLCHAINS: Final = (
     Toolchain("homebrew", "/home/linuxbrew/.linuxbrew", bin_dir="/home/linuxbrew/.linuxbrew/bin"),
 )
 _PARTIALLY_EXPOSED: Final = frozenset({".dotnet"})
-_VERSION_DIRS: Final = {"go": ("go[0-9]*", "gotip")}
-"""The versions in a root whose name is so common that the owner may keep anything else there."""
+_VERSION_DIRS: Final = {"go": ("go[0-9]*", "gotip"), "deno": ("bin",)}
+"""The installed versions in a root where the owner or the owner's programs may keep anything else."""
 _DATA_PATHS: Final = {
     **dict.fromkeys(("asdf", "mise"), "installs/*postgres*/*/data"),
     "homebrew": "var/*",
