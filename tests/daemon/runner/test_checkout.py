@@ -96,6 +96,7 @@ async def test_uncommitted_changes_stay_uncommitted(harness: CheckoutHarness) ->
         ("ref: main", 'test "$(git branch --show-current)" = main'),
         ("ref: $OTHER", 'test "$(git rev-parse HEAD) $(git branch --show-current)" = "$OTHER "'),
         ("sparse-checkout: sub", 'test -e sub/x -a -e file -a ! -e far/x && test -z "$(git status --porcelain)"'),
+        ('sparse-checkout: "sub/x\\nfile"', "test -e sub/x -a -e file -a ! -e far"),
         (
             "{sparse-checkout: /far, sparse-checkout-cone-mode: false}",
             "test ! -e sub -a ! -e file -a -e far/x",

@@ -367,7 +367,8 @@ def _switch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
 
 def _make_sparse(git: Git, options: _CheckoutOptions) -> None:
     git.run("sparse-checkout", "init", "--cone" if options.cone else "--no-cone")  # `set` has these since Git 2.35
-    git.run("sparse-checkout", "set", *options.sparse)
+    # Without the slash, git rejects a file that is in the index. The real action's index is still empty here.
+    git.run("sparse-checkout", "set", *(f"{path}/" if options.cone else path for path in options.sparse))
 
 
 def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
