@@ -1,4 +1,4 @@
-"""Tests that `lfs: true` gives a job the Git LFS files of the submitted work tree. None of them was pushed."""
+"""Tests that `lfs: true` gives a job the Git LFS files of the submitted work tree, or else those of the remote."""
 
 from pathlib import Path
 
@@ -51,6 +51,17 @@ async def test_a_sparse_checkout_of_a_clean_tree_is_clean(tmp_path: Path) -> Non
     await harness.assert_succeeds(
         "- uses: actions/checkout@v5\n  with: {lfs: true, sparse-checkout: in}\n"
         '- run: test $(cat in/a.bin) = old && test ! -e out && test -z "$(git status --porcelain)"'
+    )
+
+
+async def test_a_sparse_checkout_downloads_only_its_own_files(tmp_path: Path) -> None:
+    harness = CheckoutHarness(tmp_path)
+    commit_large_files(harness.root, "in/a.bin", "in/[a], b.bin", "out/b.bin")
+    run_git(harness.root, "push", "-q", "origin", "HEAD:refs/heads/large")
+    run_git(harness.root, "reset", "-q", "--hard", "HEAD~")
+    await harness.assert_succeeds(
+        "- uses: actions/checkout@v5\n  with: {ref: large, lfs: true, sparse-checkout: in}\n"
+        '- run: test "$(cat in/*)" = oldold && test ! -e out && test -z "$(git status --porcelain)"'
     )
 
 

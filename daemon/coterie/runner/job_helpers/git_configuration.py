@@ -48,7 +48,7 @@ def has_default_file_settings(git: Git) -> bool:
 def ignore_machine_configuration() -> Generator[None]:
     """Make the Git commands of this process ignore all system settings that do not concern access to remotes.
 
-    Git LFS files are written as pointers even if the job installed the filters, so only `git lfs pull` downloads them.
+    Git LFS files are written as pointers even if the job installed the filters, so only `lfs: true` downloads them.
     """
     settings = _read_system_settings()
     with NamedTemporaryFile("w", errors="surrogateescape", prefix="gitconfig-") as file:

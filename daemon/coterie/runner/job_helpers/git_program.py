@@ -31,10 +31,10 @@ class Git:
 
     directory: Path
 
-    def run(self, *arguments: str, stdin: str | bytes = "") -> str:
+    def run(self, *arguments: str, stdin: str | bytes = "", env: dict[str, str] | None = None) -> str:
         """Run git and return its output. Raise UserError with git's error message on failure."""
         command = ["git", "-C", str(self.directory), *arguments]
-        env = {**os.environ, **_NO_PROMPT_ENV}
+        env = {**os.environ, **_NO_PROMPT_ENV, **(env or {})}
         process = subprocess.run(command, input=os.fsencode(stdin), capture_output=True, env=env, check=False)
         if process.returncode != 0:
             message = os.fsdecode(process.stderr).strip() or f"exit code {process.returncode}"

@@ -30,17 +30,30 @@ def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None
         git.run("lfs", "install", "--local")
         if archive is not None and paths:
             _refresh_index(git, paths)
-        if any(map(_is_pointer, paths)):
-            _pull(git)
+        if pointers := [*filter(_is_pointer, paths)]:
+            _download(git, pointers)
 
 
-def _pull(git: Git) -> None:
+def _download(git: Git, pointers: list[Path]) -> None:
     try:
-        git.run("lfs", "pull")
+        if git.query("config", "--bool", "core.sparseCheckout") == "true":
+            _smudge(git, pointers)  # `git lfs pull` can also write the files that the checkout excludes
+        else:
+            git.run("lfs", "pull")
     except UserError:
         if reason := explain_hidden_origin(git.query("ls-remote", "--get-url", "origin")):
             raise UserError(f"cannot download Git LFS files: {reason}") from None
         raise
+
+
+def _smudge(git: Git, pointers: list[Path]) -> None:
+    """Check the files out again through the Git LFS filter, except those with uncommitted changes."""
+    changed = git.run("ls-files", "--modified", "--others", "-z", LFS_PATHSPEC).split("\0")
+    if names := {path.relative_to(git.directory).as_posix() for path in pointers}.difference(changed):
+        for name in names:
+            (git.directory / name).unlink()  # git would not rewrite a file that matches the index
+        pathspecs, env = "".join(f":(literal){name}\0" for name in names), {"GIT_LFS_SKIP_SMUDGE": "0"}
+        git.run("checkout", "--pathspec-from-file=-", "--pathspec-file-nul", stdin=pathspecs, env=env)
 
 
 def _list_large_files(git: Git) -> set[Path]:
