@@ -139,6 +139,11 @@ async def test_credentials_that_must_not_persist_are_removed_after_a_failure(
     )
 
 
+async def test_credentials_do_not_persist_if_the_input_is_empty(harness: CheckoutHarness, server: str) -> None:
+    run_git(harness.root, "remote", "set-url", "origin", f"{server}/remote.git")
+    await harness.assert_succeeds(WITH_TOKEN % "persist-credentials: ''" + script("! grep AUTHORIZATION .git/config"))
+
+
 async def test_a_broken_repository_is_not_mistaken_for_the_enclosing_one(harness: CheckoutHarness) -> None:
     await harness.assert_succeeds(
         (CHECKOUT + "- run: mkdir -p inner/.git\n")

@@ -206,7 +206,7 @@ def _build_options(call: ActionCall, ref: str) -> dict[str, Json]:
         "sparse": sparse,
         "cone": get_lenient_boolean_input(call, "sparse-checkout-cone-mode", True),
         "safe": get_lenient_boolean_input(call, "set-safe-directory", True),
-        "persist": get_lenient_boolean_input(call, "persist-credentials", True),
+        "persist": get_lenient_boolean_input(call, "persist-credentials", "persist-credentials" not in call.inputs),
         "filter": get_input(call, "filter"),
         "ssh_user": get_input(call, "ssh-user", "git"),
         "ssh_hosts": get_input(call, "ssh-known-hosts"),
