@@ -125,6 +125,7 @@ async def test_the_inputs_that_every_job_has(machine: Machine) -> None:
         ("- run: d=.g; mkdir -p ${d}it; touch ${d}it/x\n- run: echo ${{ hashFiles('**') }}", "github.ref, github.sha"),
         ("- run: false && docker run alpine || true", "containers"),
         ("- run: echo ['docker', 'run']", "containers"),
+        ("- run: echo /usr/bin/podman run", "containers"),
         ("- run: 'true'\n  env: {COTERIE_REUSE: false}", "it sets COTERIE_REUSE"),
         ("- uses: actions/download-artifact@v4\n  with: {run-id: '7'}", "artifacts of another run"),
     ],
@@ -224,6 +225,21 @@ async def test_a_moved_tag_and_the_variables_that_javascript_reads(machine: Mach
     assert (await machine.explain(inputs.with_git(actor="bob"))).endswith("github.actor")
     action.commit({"b.js": ""})
     assert (await machine.explain(inputs.merged())).endswith("action acme/action@main")
+
+
+@pytest.mark.needs_tool("node")
+async def test_a_command_in_the_environment_of_an_action(machine: Machine) -> None:
+    steps = "- run: \"touch a.js; echo 'runs: {using: node16, main: a.js}' > action.yml\"\n- uses: ./\n"
+    await machine.provide(inputs := build(steps + "  env: {COMMAND: echo $GITHUB_REF}"))
+    assert (await machine.explain(inputs.merged())).endswith("unknown: github.ref")
+
+
+@pytest.mark.nightly
+async def test_a_command_in_the_environment_of_a_container(machine: Machine) -> None:
+    require_container_engine()
+    container = f"container: {{image: '{IMAGE}', env: {{COMMAND: echo $GITHUB_REF}}}}"
+    await machine.provide(inputs := build("- run: eval $COMMAND\n  shell: sh", job=container))
+    assert (await machine.explain(inputs.merged())).endswith("unknown: github.ref")
 
 
 async def test_a_range_that_selects_another_version(machine: Machine, tmp_path: Path) -> None:

@@ -62,7 +62,7 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
         case Composite():
             await run_composite(step, definition.outputs, action.directory, inputs, run_step)
         case JavaScript():
-            trace.record_program(inputs.values())
+            trace.record_program((*inputs.values(), *map(str, step.env.values())))
             try:
                 await run_javascript(step, definition.runs, action.directory, _add_placeholder_token(remote, inputs))
             except JobStepFailed as error:

@@ -27,7 +27,7 @@ HEAD_TREE: Final = "tree of the pull request's head"
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
 LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
-_ENGINE_COMMAND: Final = re.compile(rf"(?<![\w./-])(?:docker|podman)(?:-compose)?{ARGUMENT_GAP}[a-z-]")
+_ENGINE_COMMAND: Final = re.compile(rf"(?:bin/|(?<![\w./-]))(?:docker|podman)(?:-compose)?{ARGUMENT_GAP}[a-z-]")
 _CHECKOUT: Final = "actions/checkout"
 _HEAD_SHA: Final = "github.event.pull_request.head.sha"
 _OWN_COMMIT: Final = re.compile(rf"\$\{{\{{ *(?:{re.escape(_HEAD_SHA)}(?: *\|\| *github\.sha)?|github\.sha) *\}}\}}")
@@ -93,6 +93,10 @@ class JobTrace:
     def record_program(self, texts: Iterable[str]) -> None:
         """Record the start of a script, or of an action with these inputs."""
         self._has_run_program = True
+        self.record_commands(texts)
+
+    def record_commands(self, texts: Iterable[str]) -> None:
+        """Record what these texts would read if a program ran them as commands."""
         for text in texts if self.is_enabled else ():
             self.paths |= find_script_paths(text)
             if _ENGINE_COMMAND.search(text):
