@@ -42,7 +42,8 @@ function Repository({ summary, isAmbiguous }) {
       ${recent.length ? ["Deployments", "Timings"].map((name) => html`<a key=${name} href=${withQuery(`/${name.toLowerCase()}`, { repository: recent[0].repository })}>${name}</a>`) : null}
       <${Trend} workflow=${summary.trend_workflow} durations=${summary.durations} />
     </div>
-    ${summary.reuse_saved_s >= 1 ? html`<p class="quiet-text">Reused results saved ${formatDuration(summary.reuse_saved_s)} of job time in the last week.</p>`
+    ${summary.reuse_saved_s >= 1 ? html`<p class="quiet-text">Reused results saved ${formatDuration(summary.reuse_saved_s)} of job time in the last week${
+      summary.reuse_missed_s >= 1 ? `, and would have saved ${formatDuration(summary.reuse_missed_s)} more while reuse was off` : ""}.</p>`
       : summary.reuse_missed_s >= 1 && !IS_REMOTE ? html`<p class="quiet-text"><code>coterie repository add --reuse-results</code> would have saved ${formatDuration(summary.reuse_missed_s)} of job time in the last week.</p>` : null}
     ${problems.map((message) => html`<p class="notice" key=${message}>${message}</p>`)}
     <div class="columns">
