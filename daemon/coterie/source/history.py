@@ -10,7 +10,7 @@ import os
 import re
 import tarfile
 import tempfile
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -95,10 +95,12 @@ def append_history(
     origin: str = "",
     add_extra: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
     value_files: Collection[str] = (),
+    pushed_parents: Sequence[str] = (),
 ) -> AppendedHistory | None:
     """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
 
     For a work tree, unpushed commits and uncommitted changes are included, except for changes to `value_files`.
+    For a bare repository, `pushed_parents` are included: those of a commit that the remote does not have.
 
     `ref` is the commit's branch or tag, or empty for none, and defaults to the one that is checked out. `origin` is the
     remote's URL and defaults to the repository's. `add_extra` can add more entries to the tar file; it receives the
@@ -137,6 +139,8 @@ def append_history(
                 refs[f"{COTERIE_REFS}{UNPUSHED}"] = commit_id
         else:
             tree, ancestors = recorder.record_commit(repository, commit_id), []
+            if pushed_parents:
+                refs[f"{COTERIE_REFS}{REMOTE}"], ancestors = pushed_parents[0], [commit_id, *pushed_parents]
         refs |= dict(_list_tree_refs(tree, COTERIE_REFS, full_history))
         shallow = _pack_objects(tree, refs.values(), ancestors, full_history, recorder.environment, pack)
         _append(tar, HistoryFacts(commit_id, ref, origin or _get_origin_url(repository), refs, shallow), pack)

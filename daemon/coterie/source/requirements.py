@@ -32,17 +32,18 @@ class SourceRequirements:
     """What steps need in addition to the latest commit.
 
     `plain_files` is true if a step uses an action as `$/path`, or if the tree has a lockfile for actions. Both are
-    read from the archive without git.
+    read from the archive without git. `deepens` is true if a script fetches more of the history itself.
     """
 
     full_history: bool = False
     lfs_files: bool = False
     plain_files: bool = False
+    deepens: bool = False
 
 
 def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirements:
     """Return the requirements of the given workflow texts, and of the actions and workflows in `root` that they use."""
-    steps = expand_local_actions(root, _iter_workflow_steps(root, workflows))
+    steps = list(expand_local_actions(root, _iter_workflow_steps(root, workflows)))
     actions = [(read_reference(step.uses), step) for step in steps if step.uses]
     checkouts = [
         {name.lower(): value.strip().lower() for name, value in step.with_.items()}
@@ -56,6 +57,7 @@ def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirement
         ),
         lfs_files=any(inputs.get("lfs", "false") != "false" for inputs in checkouts),
         plain_files=has_action_lock(root) or any(isinstance(action, SelfAction) for action, _ in actions),
+        deepens=any(option in (step.run or "") for step in steps for option in ("--unshallow", "--deepen")),
     )
 
 

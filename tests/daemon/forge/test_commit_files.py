@@ -1,11 +1,13 @@
 import os
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, read_workflow_files
 from coterie.forge.repositories.git import open_repository
 from coterie.forge.repositories.pushes import read_push, read_refs
+from coterie.runner.job_helpers import checkout
 from coterie.source.extraction import read_history, unpack_source
 from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
 from support.git_repository import WorkTree
@@ -122,3 +124,32 @@ async def test_subdirectories_of_the_workflow_directory_are_ignored(tmp_path: Pa
     assert list(await read_workflow_files(await open_repository(work.directory), commit)) == [
         ".github/workflows/ci.yml"
     ]
+
+
+@pytest.mark.parametrize("other_depth", [0, 1])
+@pytest.mark.parametrize("is_published", [False, True])
+async def test_a_step_can_deepen_the_merge_commit_of_a_pull_request(
+    tmp_path: Path, is_published: bool, other_depth: int
+) -> None:
+    forge, mirror, job = WorkTree.create(tmp_path / "forge"), WorkTree(tmp_path / "mirror"), WorkTree(tmp_path / "job")
+    steps = f"[{{uses: actions/checkout@v5, with: {{fetch-depth: {other_depth}}}}}, run: git fetch --unshallow]"
+    forge.commit({".github/workflows/ci.yml": f"on: pull_request\njobs: {{a: {{runs-on: linux, steps: {steps}}}}}"})
+    fork_point, base, ref = forge.commit({"a": "1"}), forge.commit({"a": "2"}), "refs/pull/1/merge"
+    head = forge.git("commit-tree", "-p", fork_point, "-m", "proposal", "HEAD^{tree}")
+    forge.git("update-ref", "refs/pull/1/head", head)
+    forge.git("clone", "--quiet", "--mirror", f"file://{forge.directory}", str(mirror.directory))
+    merge = mirror.git("commit-tree", "-p", base, "-p", head, "-m", "merge", "HEAD^{tree}")
+    if is_published:
+        mirror.git("update-ref", ref, merge)
+        forge.git("fetch", "--quiet", str(mirror.directory), f"{ref}:{ref}")
+    await pack_commit(await open_repository(mirror.directory), merge, ref, archive := tmp_path / "source.tar")
+    inputs = {
+        **dict.fromkeys(("ref", "submodules", "filter", "ssh_user", "ssh_hosts"), ""),
+        **dict.fromkeys(("tags", "lfs", "cone", "safe", "ssh_strict"), False),
+        **dict.fromkeys(("clean", "persist", "own", "fetched"), True),
+    }
+    with patch.dict(os.environ):
+        checkout.run(str(job.directory), str(archive), "", {**inputs, "depth": 1, "sparse": []})
+    assert (job.git("rev-list", "--count", "HEAD") == "1") == is_published
+    job.git("fetch", "--unshallow")
+    assert job.git("rev-list", "--count", "HEAD") == "5"

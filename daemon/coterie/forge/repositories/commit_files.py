@@ -44,9 +44,20 @@ async def pack_commit(
         await repository.run_git(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
         workflow_texts = (await read_workflow_files(repository, commit, workflow_dirs)).values()
         required = await trio.to_thread.run_sync(find_requirements, tree, workflow_texts)
+        parents = await _list_parents_of_own_merge(repository, commit, ref) if required.deepens else []
         with git_view(repository.git_dir, await repository.read_origin_url()) as view:
-            await trio.to_thread.run_sync(append_history, out, view, required.full_history, commit, ref)
+            await trio.to_thread.run_sync(
+                partial(append_history, out, view, required.full_history, commit, ref, pushed_parents=parents)
+            )
         await trio.to_thread.run_sync(partial(pack_directory, tree, out, mode="a"))
+
+
+async def _list_parents_of_own_merge(repository: GitRepository, commit: str, ref: str) -> list[str]:
+    """Return the parents of a pull request's merge commit if the forge lacks it, and so could not deepen it."""
+    is_merge = ref.startswith("refs/pull/") and ref.endswith("/merge")
+    if not is_merge or await repository.run_git("for-each-ref", f"--points-at={commit}", ref):
+        return []
+    return (await repository.run_git("rev-parse", f"{commit}^@")).split()
 
 
 async def list_workflow_files(
