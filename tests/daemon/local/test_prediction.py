@@ -59,6 +59,7 @@ def predict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Predict:
     monkeypatch.setattr("coterie.runner.containers.docker_client._SYSTEM_PLUGIN_DIRS", ())
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setattr(Machine, "can_switch_users", False)
+    monkeypatch.setattr(Machine, "podman_version", (4, 3, 1))
 
     def predict(steps: str, job: str = "", level: str = "landlock", on: str = "push", **facts: object) -> list[str]:
         machine = Machine(RunnerSettings(), "")
@@ -186,6 +187,10 @@ def test_reports_missing_plugins_of_the_client(predict: Predict) -> None:
     bake = "docker buildx bake is not available in the job's own engine"
     assert predict("- uses: docker/bake-action@v6", job_engine_remedy="") == [bake]
     assert predict("- uses: docker/setup-compose-action@v1\n" + steps, job_engine_remedy="") == []
+
+
+def test_reports_a_broken_podman_for_steps(predict: Predict) -> None:
+    assert predict(run("docker run app"), job_engine_remedy="", podman_version=()) == ["Podman fails on this machine?"]
 
 
 def test_finds_a_plugin_where_the_job_would(predict: Predict, tmp_path: Path) -> None:

@@ -125,6 +125,9 @@ class StepInspector:
         if self._in_container or (needs_engine and remedy):  # the remedy may provide the client too
             return
         has_own_engine = machine.is_sandboxed and not remedy
+        if has_own_engine and needs_engine and not machine.podman_version:
+            # The job's engine has its own storage and settings, so the cause may not affect it.
+            yield Obstacle("service", "Podman fails on this machine", "see `podman info`", is_conditional=True)
         if has_own_engine and call.program != "podman":
             yield from find_engine_limits(call, machine, self._files, self._networks)
         if call.program == "docker-compose" or not has_own_engine:
