@@ -300,7 +300,7 @@ async def test_shown_directories_keep_their_tokens_and_data_private(
         (".local/bin/python3.11", ".local/bin/backup"),
         ("venv/pyvenv.cfg", "venv/coterie.yaml"),
         (".asdf/installs/postgres/16/bin/psql", ".asdf/installs/postgres/16/data/base/1"),
-        ("miniconda3/bin/conda", "miniconda3/conda-bld/app/work/main.c"),
+        ("miniconda3/bin/conda", "miniconda3/conda-bld/app/src/app.c"),
         ("brew/var/homebrew/linked", "brew/var/dump.rdb"),
         ("brew/etc/openssl/cert.pem", "brew/etc/wireguard/wg0.conf"),
         (".nvm/nvm.sh", ".nvm/network.key"),
