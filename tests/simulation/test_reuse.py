@@ -47,6 +47,7 @@ class Job:
     feeds_deployment: bool = False
     has_slow_sibling: bool = False
     depends_on_machine: bool = False
+    fails_untraced: bool = False
     label: str = "any"
     delay_s: float = 10.0
     tree: str = ""
@@ -63,6 +64,9 @@ HISTORIES: Final = {
     "deployment": (TESTED, Job(feeds_deployment=True)),
     "provisional": (replace(TESTED, has_slow_sibling=True), Job()),
     "dispatch": (TESTED, Job(event="workflow_dispatch")),
+    "failed schedule": (TESTED, Job(event="schedule", fails_untraced=True), Job()),
+    "failed debug run": (TESTED, Job(is_rerun=True, fails_untraced=True), Job()),
+    "recovered schedule": (Job(event="schedule", fails_untraced=True, delay_s=0), Job(PULL, "pull_request"), Job()),
     "rerun": (TESTED, Job(is_rerun=True)),
     "chain": (TESTED, Job(delay_s=AGE_S_MAX * 2 / 3), Job(delay_s=AGE_S_MAX * 2 / 3)),
     "other machine": (replace(TESTED, label="a"), Job(label="b")),
@@ -86,8 +90,9 @@ class World:
         for job in (replace(job, tree=tree) for job in (HISTORIES | DIFFERENT_MACHINES)[tree]):
             await trio.sleep(job.delay_s)
             self.jobs.append(job)
-            provenance = replace(FETCHED, tree=tree, is_fork=job.is_fork)
-            facts = RunFacts(REPOSITORY.name, job.ref, workflow="ci.yml", provenance=provenance, is_trial=job.is_trial)
+            provenance = replace(FETCHED, tree="" if job.event == "schedule" else tree, is_fork=job.is_fork)
+            file = f"{tree}.yml" if "schedule" in tree else "ci.yml"  # its failure counts for every tree
+            facts = RunFacts(REPOSITORY.name, job.ref, workflow=file, provenance=provenance, is_trial=job.is_trial)
             names = ("test", "slow") if job.has_slow_sibling else ("test",)
             tasks = tuple(TaskSpec(name, name, (), (job.label,)) for name in names)
             inputs, rerun = {"job": str(len(self.jobs) - 1)}, Rerun(previous, 2) if job.is_rerun else None
@@ -135,6 +140,8 @@ class World:
                     world.check_reuse(name, job, match.run)
                     return replace(to_task_result(match.done), reuse=ReuseRecord("reused", match.run))
                 result = await super().run(task, log, report, store)
+                if job.fails_untraced:
+                    return replace(result, status="failure", reuse=ReuseRecord("ran"))
                 if job.saves_cache:
                     store.add_cache(replace(BRANCH_CACHE, blob=task.plan))
                 world.ended_s[task.run] = job, name, world.swarm.medium.now()
@@ -177,7 +184,7 @@ def simulate(patch: pytest.MonkeyPatch, trees=tuple(HISTORIES), seed=0, faults=(
 
 
 def test_only_the_identical_jobs_are_reused(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert simulate(monkeypatch) == ["chain", "merge"]
+    assert simulate(monkeypatch) == ["chain", "merge", "recovered schedule"]
 
 
 def test_a_job_goes_to_the_machine_that_can_reuse_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -106,7 +106,7 @@ def decide(demand: Demand, candidates: Iterable[Candidate], known: Mapping[str, 
     for candidate in sorted(candidates, key=lambda item: (item.done.ended_ms, item.run), reverse=True):
         inputs, run = candidate.record.inputs, candidate.run[:RUN_CHARS_SHOWN]
         differing = [name for name, digest in demand.inputs.items() if inputs.get(name) != digest]
-        if not differing and candidate.record.obstacle == FAILED:
+        if candidate.record.obstacle == FAILED and not (inputs and differing):  # unrecorded inputs may be the same
             return Verdict(note=note or f"the same job failed in run {run}")
         obstacle = "" if differing else _find_obstacle(demand, candidate, now_ms)
         differing = differing or [name for name, digest in inputs.items() if current.get(name, digest) != digest]

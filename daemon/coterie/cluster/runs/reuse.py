@@ -22,6 +22,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.results import is_failed_job
 from coterie_protocols.scheduling import reuse
 from coterie_protocols.scheduling.reuse import Candidate, Demand, Verdict
 from coterie_protocols.scheduling.run import Run
@@ -50,6 +51,8 @@ class ResultFinder:
         obstacle = self._find_run_obstacle(run, provenance)
         refusal = obstacle or reuse.find_trigger_obstacle(run.submission.op) or self._find_older_members(run)
         candidates = () if refusal else tuple(self._iter_candidates(run, task.task, provenance))
+        if candidates:
+            candidates += tuple(self._iter_untraced_failures(run, task.task, provenance))
         is_enabled = bool(repository.reuse_results)
         permissions = repository.default_permissions
         is_tainted = partial(self.replica.runs.is_tainted, run)
@@ -84,6 +87,19 @@ class ResultFinder:
                 results = runs.get_results(other) if not is_same_ref and (done.op.outputs or done.op.artifacts) else ()
                 receivers = tuple(result.op for result in results if other.specs[result.op.task].needs)
                 yield Candidate(other.id, done.op, done.op.reuse, is_same_ref, obstacle, receivers)
+
+    def _iter_untraced_failures(self, run: Run, task: str, own: Provenance) -> Iterator[Candidate]:
+        """Yield the failures that may have had the same inputs. A scheduled run records not even its tree."""
+        runs, origin = self.replica.runs, run.origin
+        assert origin is not None, "only submitted runs have tasks"
+        for other in (other for tree in (own.tree, "") for other in _iter_runs_of_tree(runs, tree, origin.file, run)):
+            provenance = self.replica.coterie.repositories.get_provenance(other)
+            done = runs.get_task(other, task).done if task in other.specs else None
+            if not (provenance and done) or (done.op.reuse and done.op.reuse.inputs):
+                continue
+            is_own_code = provenance.repository_id == own.repository_id and not provenance.is_fork
+            if is_own_code and provenance.is_fetched and is_failed_job(done.op.status, done.op.reason):
+                yield Candidate(other.id, done.op, ReuseRecord("ran", obstacle=reuse.FAILED), is_same_ref=False)
 
     def find_finality_obstacle(self, run: Run) -> str:
         return "" if self.replica.finality.get_state(run) == "final" else "its result is not final"
@@ -146,7 +162,8 @@ class TaskLookup:
 def _iter_runs_of_tree(runs: RunQueries, tree: str, file: tuple[str, str], own: Run | None = None) -> Iterator[Run]:
     """Yield the newest runs of a workflow for a tree, other than `own`."""
     others = (run for run in reversed(runs.all) if run.origin and run.origin.tree == tree and run is not own)
-    return islice((run for run in others if run.origin and run.origin.file == file), RUNS_COMPARED_MAX)
+    fetched = (run for run in others if run.origin and run.origin.file == file and (tree or run.origin.claims_fetched))
+    return islice(fetched, RUNS_COMPARED_MAX)
 
 
 def prefer_providers(op: Submit, replica: Replica) -> Submit:
