@@ -361,3 +361,17 @@ async def test_the_address_of_dockers_bridge_is_the_jobs_unless_it_is_the_machin
         harness = make_harness(tmp_path / "second")
         await harness.run_steps(bind)
     assert "Cannot assign requested address" in harness.log.text
+
+
+DEVICE_SCRIPT = """
+import os, sys
+from coterie.sandbox.processes.namespaces import enter_sandbox
+enter_sandbox(sys.argv[1] + "/own", sys.argv[1] + "/own/tmp", [], [], network=False, layers_dir=sys.argv[1] + "/layers")
+print(open("/dev/zero", "rb").read(1), bool(os.statvfs("/dev/zero").f_flag & os.ST_RDONLY), flush=True)
+"""
+
+
+def test_a_root_that_cannot_create_devices_gets_the_machines_read_only(tmp_path: Path) -> None:
+    (tmp_path / "own/tmp").mkdir(parents=True)
+    command = ["unshare", "--map-root-user", sys.executable, "-c", DEVICE_SCRIPT, tmp_path]
+    assert subprocess.check_output(command, text=True).split() == [repr(b"\0"), "True"]

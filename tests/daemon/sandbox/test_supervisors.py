@@ -86,7 +86,7 @@ async def test_a_spare_is_replaced_when_the_limits_change(machine):
 async def test_a_killed_spare_does_not_fail_the_next_job(machine):
     async with machine.supervisors.hold():
         spare = await machine.prepare()
-        [fork_server] = [child for child in psutil.Process().children() if "fork_server" in " ".join(child.cmdline())]
+        fork_server = psutil.Process(machine.supervisors._fork_server[0])
         until(lambda: list_members(spare), lambda pids: len(pids) >= 3, 30)
         fork_server.children()[0].kill()
         until(lambda: fork_server.children(), lambda children: not children, 30)
