@@ -57,8 +57,19 @@ def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirement
         ),
         lfs_files=any(inputs.get("lfs", "false") != "false" for inputs in checkouts),
         plain_files=has_action_lock(root) or any(isinstance(action, SelfAction) for action, _ in actions),
-        deepens=any(option in (step.run or "") for step in steps for option in ("--unshallow", "--deepen")),
+        deepens=any(map(_deepens, steps)),
     )
+
+
+def may_deepen(steps: Iterable[Step]) -> bool:
+    """Return whether a job may deepen its checkout. Its local actions cannot be read before that checkout."""
+    return any(
+        _deepens(step) or isinstance(read_reference(step.uses or ""), LocalAction | SelfAction) for step in steps
+    )
+
+
+def _deepens(step: Step) -> bool:
+    return any(option in (step.run or "") for option in ("--unshallow", "--deepen"))
 
 
 def has_action_lock(root: Path) -> bool:

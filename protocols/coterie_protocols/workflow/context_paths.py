@@ -21,10 +21,11 @@ _ARGUMENTS: Final = r"(?:[,\[\\]\r?\n|[^\r\n;&|]){0,300}"
 _GIT_OPTIONS: Final = rf"""-{_ARGUMENTS}[\s"',]"""
 """Everything up to some later argument, because the value of an option can contain spaces."""
 _GIT_COMMANDS: Final = (
-    r"(?:archive|blame|branch|bundle|cat-file|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"
-    r"|merge-base|name-rev|rev-list|show|symbolic-ref|tag|verify-commit|whatchanged)\b",
+    r"(?:archive|blame|branch|bundle|cat-file|cherry|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"
+    r"|merge-base|name-rev|notes|rev-list|show|symbolic-ref|tag|verify-commit|whatchanged|worktree)\b",
     r"rev-parse\b(?! --(?:show-toplevel|git-dir|is-inside-work-tree) *(?:[)`;&|>\n]|$))",
-    r"status(?: *(?:[)`>]|\|(?!\|))|[^\n;&|]{0,200}(?:-s?bs?|--branch)\b)",
+    r"status(?:(?! (?:-[sz]|--short|--porcelain))[^\n;&|]){0,200}(?:[)`>]|\|(?!\|))",
+    r"status[^\n;&|]{0,200}(?:-s?bs?|--branch)\b",
 )
 """The commands whose results depend on the commit or the ref, and not only on the tree."""
 _GIT_CALL: Final = re.compile(f"git{ARGUMENT_GAP}")
@@ -36,11 +37,14 @@ _OTHER_MENTIONS: Final = {
     ("github.sha", "github.ref"): re.compile(
         rf"git(?:/(?:(?:FETCH_)?HEAD|logs|(?:packed-)?refs|shallow)\b"
         rf"|{ARGUMENT_GAP}(?:{_GIT_OPTIONS})?(?:{'|'.join(_GIT_COMMANDS)})"
-        rf"|{ARGUMENT_GAP}[a-z-]{_ARGUMENTS}\b(?:origin|refs)/)"
+        rf"|{ARGUMENT_GAP}[a-z-]{_ARGUMENTS}(?:\b(?:origin|refs)/|(?:HEAD|@)[~^]|@\{{))"
     ),
 }
 _ANY_VARIABLE: Final = re.compile(
-    r"GITHUB_(?![A-Z])|(?:^|[;&(`!{]|\b(?:if|then|else|do) )[ \t]{0,80}(?:print)?env(?: -0)? *[|>)`]", re.MULTILINE
+    r"""GITHUB_(?![A-Z])|(?:^|[;&|(`!{"']|bin/|\b(?:if|then|else|do|command|exec|time|sudo(?: -\S{1,80}){0,8}) )"""
+    r"[ \t]{0,80}(?:(?:print)?env(?: -u \w+| -[\w=-]+| \w+=[^\s;&|]{0,200}){0,16}"
+    r"|(?:export|declare|typeset)(?: -[px]+)?|(?<!\w\()set)(?: +[12&]>| *[|>)`])",
+    re.MULTILINE,
 )
 """A computed name, or a command that passes on the whole environment."""
 

@@ -148,8 +148,13 @@ async def test_a_step_can_deepen_the_merge_commit_of_a_pull_request(
         **dict.fromkeys(("tags", "lfs", "cone", "safe", "ssh_strict"), False),
         **dict.fromkeys(("clean", "persist", "own", "fetched"), True),
     }
-    with patch.dict(os.environ):
-        checkout.run(str(job.directory), str(archive), "", {**inputs, "depth": 1, "sparse": []})
-    assert (job.git("rev-list", "--count", "HEAD") == "1") == is_published
+    packed = archive.read_bytes()
+    for options in ({}, {"deepens": True}):
+        archive.write_bytes(packed)
+        with patch.dict(os.environ):
+            result = checkout.run(str(job.directory), str(archive), "", {**inputs, **options, "depth": 1, "sparse": []})
+        has_parents = job.git("rev-list", "--count", "HEAD") != "1"
+        assert has_parents == (bool(options) and not is_published)
+        assert result["has_extra_history"] == has_parents
     job.git("fetch", "--unshallow")
     assert job.git("rev-list", "--count", "HEAD") == "5"

@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.built_in.action import ActionCall
 from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.image_stores import StoredImage, open_job_stores
 from coterie.runner.containers.images import predict_image_id
@@ -156,6 +157,23 @@ def test_checkouts(inputs: dict[str, str], step: str, is_blocked: bool, paths: s
     trace.record_action("actions/checkout", inputs, {"repository": "me/it", "sha": "a"}, step)
     trace.record_connection()
     assert (bool(trace.obstacle), trace.paths) == (is_blocked, paths)
+
+
+@pytest.mark.parametrize(("script", "note"), [("true", "reused"), ("true || git fetch --deepen 1", "github.sha")])
+async def test_only_a_job_that_may_deepen_a_merge_sees_its_parents(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, script: str, note: str
+) -> None:
+    module = "coterie.runner.built_in.checkout"
+    helper = AsyncMock(side_effect=lambda *arguments: {"has_extra_history": arguments[-1]["deepens"]})
+    monkeypatch.setattr(f"{module}._run_checkout", helper)
+    monkeypatch.setattr(f"{module}._copy_source", AsyncMock())
+    monkeypatch.setattr("coterie.runner.actions.built_in_call.ActionCall", _call_with_source)
+    await machine.provide(inputs := build(f"- uses: actions/checkout@v4\n- run: '{script}'"))
+    assert (await machine.explain(inputs.merged())).endswith(note)
+
+
+def _call_with_source(**fields: Any) -> ActionCall:
+    return ActionCall(**fields | {"source": Path("source.tar")})
 
 
 HEAD: Final = "github.event.pull_request.head.sha"
@@ -318,6 +336,10 @@ async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, c
         "env | grep main",
         "true; printenv > build-info",
         "name=GITHUB_$suffix",
+        *("git diff --check HEAD~1", "git checkout HEAD^", "git diff @{u}", "git worktree list", "git cherry"),
+        *("git status -uno | grep main", "git status 2>&1 | grep main", "git status --show-stash > info"),
+        *("/usr/bin/env | sort", "env 2>&1 | sort", "env -u HOME > info", 'sh -c "env > info"', "sudo -E env | sort"),
+        *("export -p > info", "declare -x | sort", "set | grep main", "printenv --null > info"),
         pytest.param("git -" * 10_000, id="too many calls to search"),
     ],
 )
@@ -332,6 +354,9 @@ def test_other_ways_to_read_the_ref(script: str) -> None:
         'cd "$(git rev-parse --show-toplevel)"',
         "git status --porcelain | wc -l; git status || true; git diff --exit-code",
         "apt-get install git\nlog done",
+        "git status -s | wc -l; git status -uno --short > changes; git diff HEAD; (set -e); export A=1 > /dev/null",
+        "#!/usr/bin/env bash\nenv -u GITHUB_EVENT_PATH pnpm test | tee log",
+        "groups = defaultdict(set)",
         "env A=1 make | tee log; go env | sort; cat .env >> $GITHUB_ENV",
         pytest.param("git " + '-c "--a" ' * 1000 + " " * 100_000, id="long"),
     ],

@@ -37,6 +37,7 @@ def build_call(step: StepContext, inputs: Mapping[str, str], in_container: bool 
         spares=job.resources.spares,
         on_checkout=step.debugger.record_checkout if step.debugger else None,
         job_status=job.progress,
+        job_steps=job.definition.steps,
         trace=job.config.trace,
         outputs=effects.outputs,
         state=step.use.state,

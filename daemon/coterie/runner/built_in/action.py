@@ -20,7 +20,7 @@ from coterie.runner.spares import JobSpares
 from coterie.runner.steps.environment_files import PATH_BYTES_MAX
 from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
 from coterie.sandbox.workspace import Workspace
-from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.model import Json, Step, Submission
 
 
 class ContainerPaths(Protocol):
@@ -77,6 +77,7 @@ class ActionCall:
     host_variables: Mapping[str, str] = field(default_factory=dict[str, str])
     """The value that `variables` has outside the container."""
     job_status: Literal["success", "failure", "cancelled"] = "success"
+    job_steps: tuple[Step, ...] = ()
     trace: JobTrace = field(default_factory=JobTrace)
     outputs: dict[str, str] = field(default_factory=dict[str, str])
     state: dict[str, str] = field(default_factory=dict[str, str])

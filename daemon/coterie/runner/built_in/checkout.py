@@ -29,6 +29,7 @@ from coterie.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.source.extraction import measure_history
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
+from coterie.source.requirements import may_deepen
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json, Submission
@@ -63,10 +64,13 @@ async def _check_out(call: ActionCall) -> None:
         options |= {
             "origin": call.on_host().variables.get(REMOTE_VARIABLE) or hosted_url,
             "fetched": is_fetched,
+            "deepens": may_deepen(call.job_steps),
             "own": True,
         }
         options["run_ref"] = "" if is_fetched or not call.github.get("sha") else call.github.get("ref") or ""
     response = await _run_checkout(call, directory, archive, url, options)
+    if response.get("has_extra_history"):  # another commit with this tree would not have it
+        call.trace.record_commit()
     if is_run_repository:
         request_checkout(call)
     call.outputs["commit"] = str(response.get("commit") or "")

@@ -79,6 +79,8 @@ class _CheckoutOptions:
     """The remote to use instead of the one in the archive."""
     fetched: bool = False
     """Whether the archive came from the remote, and so has no commits that the remote lacks."""
+    deepens: bool = False
+    """Whether the job may fetch more history, and so needs the parents of a merge commit that the remote lacks."""
     run_ref: str = ""
     """`github.ref` of a simulated event. It can be a ref that exists neither in the archive nor on the remote."""
     staged: bool = False
@@ -112,7 +114,9 @@ def run(
             if not options.persist and (dest / ".git" / "config").exists() and shutil.which("git"):
                 _remove_tokens(Git(dest), options)
         branch = Git(dest).query("symbolic-ref", "--quiet", "HEAD") if commit and not options.own else ""
-    return {"commit": commit, "branch": branch, "used_spare": options.spare is not None}
+        may_be_deeper = commit and options.fetched and options.deepens and options.depth == 1
+        is_deeper = bool(may_be_deeper and Git(dest).query("rev-parse", "--quiet", "--verify", "HEAD^"))
+    return {"commit": commit, "branch": branch, "used_spare": options.spare is not None, "has_extra_history": is_deeper}
 
 
 def _open_spare(spare: dict[str, Any], archive: str) -> "SpareCheckout | None":
@@ -200,7 +204,7 @@ def _check_out_submitted(archive: Path, dest: Path, facts: HistoryFacts, options
     ref, commit = _resolve_target(git, facts, options.ref)
     refs = {name.removeprefix(COTERIE_REFS): id_ for name, id_ in facts.refs.items() if name.startswith(COTERIE_REFS)}
     depth = options.depth
-    if depth and commit == facts.commit:
+    if depth and commit == facts.commit and (options.deepens or not options.fetched):
         depth = max(depth, compute_depth_to_remote(git, commit, refs))
     import_refs(
         git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth

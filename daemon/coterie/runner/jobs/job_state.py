@@ -83,6 +83,7 @@ class JobRuntimeState:
 
     def __init__(self, config: JobConfig, job: PlannedJob, resources: JobResources) -> None:
         self.config = config
+        self.definition = job
         self.resources = resources
         self.exchange = resources.exchange
         self.masker = config.masker
