@@ -155,6 +155,7 @@ async def test_a_step_can_deepen_the_merge_commit_of_a_pull_request(
             result = checkout.run(str(job.directory), str(archive), "", {**inputs, **options, "depth": 1, "sparse": []})
         has_parents = job.git("rev-list", "--count", "HEAD") != "1"
         assert has_parents == (bool(options) and not is_published)
+        assert fork_point not in job.git("rev-list", "HEAD")
         assert result["has_extra_history"] == has_parents
     job.git("fetch", "--unshallow")
     assert job.git("rev-list", "--count", "HEAD") == "5"

@@ -204,8 +204,11 @@ def _check_out_submitted(archive: Path, dest: Path, facts: HistoryFacts, options
     ref, commit = _resolve_target(git, facts, options.ref)
     refs = {name.removeprefix(COTERIE_REFS): id_ for name, id_ in facts.refs.items() if name.startswith(COTERIE_REFS)}
     depth = options.depth
-    if depth and commit == facts.commit and (options.deepens or not options.fetched):
-        depth = max(depth, compute_depth_to_remote(git, commit, refs))
+    if depth and commit == facts.commit:
+        if not options.fetched:
+            depth = max(depth, compute_depth_to_remote(git, commit, refs))
+        elif options.deepens and REMOTE in refs:  # a merge commit, of which the remote has only the parents
+            depth = max(depth, 2)
     import_refs(
         git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth
     )
