@@ -7,6 +7,8 @@ from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+import trio
+
 from coterie.runner.built_in import has_remote_builder
 from coterie.runner.containers.docker_client import (
     find_daemon_variables,
@@ -94,8 +96,8 @@ async def prepare_engine(
     job: PlannedJob, confinement: Confinement, search_path: str, images: ImageAccess
 ) -> AsyncGenerator[EngineSetup]:
     """Create the engine's socket and directories, and remove them on exit. Raise DiskFailed on disk errors."""
-    try:
-        podman, remedy = find_job_engine(confinement, search_path), ""
+    try:  # in a thread, because the PATH may have an unresponsive file system
+        podman, remedy = await trio.to_thread.run_sync(find_job_engine, confinement, search_path), ""
     except NoEngine as error:
         podman, remedy = "", str(error)
     has_client = job.container is None and (podman or confinement.level == "host")  # a container has its own programs

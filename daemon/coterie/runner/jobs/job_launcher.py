@@ -128,7 +128,7 @@ class JobLauncher:
             )
             # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before `hide_files`.
             env, container_env = self._prepare_environments(request, isolation, gpus, log.handle_line)
-            engine.install_client(request.job, workspace, search_path)
+            await trio.to_thread.run_sync(engine.install_client, request.job, workspace, search_path)
             installations = link_tool_caches(workspace, settings.isolation.tool_caches)
             link_repository_name(workspace, request.config.submission.git.repository)
             log.handle_line(f"Network: {confinement.network_description}")
