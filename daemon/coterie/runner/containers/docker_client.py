@@ -12,7 +12,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from coterie.runner.containers.logins import get_user_docker_dir, read_client_settings
 
@@ -128,7 +128,7 @@ def find_daemon_variables() -> dict[str, str]:
     return variables
 
 
-def find_user_plugins() -> dict[str, str]:
+def _find_user_plugins() -> dict[str, str]:
     """Return the real paths of the plugins that only this user has, by file name."""
     extra_dirs = read_client_settings().get("cliPluginsExtraDirs")
     directories = (
@@ -143,43 +143,47 @@ def _find_system_plugin(file_name: str) -> str | None:
     return shutil.which(file_name, path=":".join(_SYSTEM_PLUGIN_DIRS))
 
 
-def has_plugin(name: str, search_path: str, *, has_own_engine: bool) -> bool:
-    """Return whether `docker NAME` works in a step after `install_plugins`."""
-    file_name = f"docker-{name}"
-    scripts = _build_scripts(find_user_plugins(), search_path, has_own_engine)
-    return file_name in scripts or _find_system_plugin(file_name) is not None
+class DockerClient(NamedTuple):
+    """The scripts that complete a job's client, by file name, and the user's files that they run.
 
-
-def install_plugins(home: Path, plugins: Mapping[str, str], search_path: str, *, has_own_engine: bool) -> None:
-    """Add the user's `plugins` to a job's HOME, with Compose if it is only on the PATH.
-
-    They are scripts, because a step that installs another version would write through a link.
+    Plugins are scripts, because a step that installs another version would write through a link.
     """
-    _write_scripts(home / ".docker/cli-plugins", _build_scripts(plugins, search_path, has_own_engine))
+
+    plugins: Mapping[str, str]
+    commands: Mapping[str, str]
+    user_files: tuple[str, ...]
+
+    def install(self, home: Path, commands_dir: Path) -> None:
+        """Write the scripts for a job. `commands_dir` precedes the original commands on its PATH."""
+        _write_scripts(home / ".docker/cli-plugins", self.plugins)
+        _write_scripts(commands_dir, self.commands)
 
 
-def _build_scripts(plugins: Mapping[str, str], search_path: str, has_own_engine: bool) -> dict[str, str]:
-    scripts = {name: _format_call(path) for name, path in plugins.items()}
-    if _COMPOSE not in scripts:
+def has_plugin(name: str, search_path: str, *, has_own_engine: bool) -> bool:
+    """Return whether `docker NAME` works in a step."""
+    file_name = f"docker-{name}"
+    client = find_client(search_path, has_own_engine=has_own_engine)
+    return file_name in client.plugins or _find_system_plugin(file_name) is not None
+
+
+def find_client(search_path: str, *, has_own_engine: bool) -> DockerClient:
+    """Find the user's plugins, with Compose if it is only on the PATH, and adapt them to a job's own engine."""
+    user_plugins, compose = _find_user_plugins(), shutil.which(_COMPOSE, path=search_path)
+    plugins, commands = {name: _format_call(path) for name, path in user_plugins.items()}, dict[str, str]()
+    if _COMPOSE not in plugins:
         if plugin := _find_system_plugin(_COMPOSE):
-            scripts[_COMPOSE] = _format_call(plugin)
-        elif program := shutil.which(_COMPOSE, path=search_path):
-            scripts[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(program)
+            plugins[_COMPOSE] = _format_call(plugin)
+        elif compose:
+            plugins[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(compose)
     if has_own_engine:
-        scripts[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{_format_call(*_BUILDX_COMMAND)}"
-        if _COMPOSE in scripts:
-            scripts[_COMPOSE] = _COMPOSE_SCRIPT + scripts[_COMPOSE]
-    return scripts
-
-
-def install_commands(directory: Path, search_path: str) -> None:
-    """Adapt the clients to a job's own engine, with scripts in a `directory` that precedes them on the PATH."""
-    scripts = {"docker": _DOCKER_SCRIPT % (_format_call(*_BUILDX_COMMAND), _PRINT_PORTS)}
-    if shutil.which(_COMPOSE, path=search_path):
-        scripts[_COMPOSE] = _COMPOSE_SCRIPT
-    _write_scripts(
-        directory, {name: f'{_FIND_ORIGINAL % name}{script}\nexec "$original" "$@"' for name, script in scripts.items()}
-    )
+        plugins[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{_format_call(*_BUILDX_COMMAND)}"
+        commands["docker"] = _DOCKER_SCRIPT % (_format_call(*_BUILDX_COMMAND), _PRINT_PORTS)
+        if _COMPOSE in plugins:
+            plugins[_COMPOSE] = _COMPOSE_SCRIPT + plugins[_COMPOSE]
+        if compose:
+            commands[_COMPOSE] = _COMPOSE_SCRIPT
+    wrappers = {name: f'{_FIND_ORIGINAL % name}{script}\nexec "$original" "$@"' for name, script in commands.items()}
+    return DockerClient(plugins, wrappers, tuple(user_plugins.values()))
 
 
 def _write_scripts(directory: Path, scripts: Mapping[str, str]) -> None:

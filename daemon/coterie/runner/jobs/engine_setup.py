@@ -10,12 +10,7 @@ from pathlib import Path
 import trio
 
 from coterie.runner.built_in import has_remote_builder
-from coterie.runner.containers.docker_client import (
-    find_daemon_variables,
-    find_user_plugins,
-    install_commands,
-    install_plugins,
-)
+from coterie.runner.containers.docker_client import DockerClient, find_client, find_daemon_variables
 from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.image_stores import JobImageStores, clean_stores, open_job_stores
 from coterie.runner.containers.job_engine import STEP_VARIABLES, JobEngineConfig, JobEngineService, find_job_engine
@@ -43,21 +38,18 @@ class EngineSetup:
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     prepared: tuple[JobEngineConfig, socket.socket, JobImageStores] | None = None
     has_layers: bool = False
-    plugins: Mapping[str, str] | None = None
-    """The user's plugins for the Docker client, or None if the job's steps cannot use this machine's client."""
+    podman: str = ""
+    is_builder: bool = False
+    client: DockerClient | None = None
+    """None if the job's steps cannot use this machine's client."""
 
-    def is_builder_for(self, job: PlannedJob) -> bool:
-        return self.prepared is not None and not has_remote_builder(job)
-
-    def install_client(self, job: PlannedJob, workspace: Workspace, search_path: str) -> None:
+    def install_client(self, workspace: Workspace) -> None:
         """Add the Docker commands and plugins to a job's prepared environment. Raise DiskFailed on disk errors."""
         with translate_disk_errors(workspace.home):
-            if self.prepared is not None:
-                os.symlink(self.prepared[0].podman, workspace.support / LAST_RESORT_DIR / "docker")
-            if self.plugins is not None:
-                install_plugins(workspace.home, self.plugins, search_path, has_own_engine=self.is_builder_for(job))
-                if self.is_builder_for(job):
-                    install_commands(workspace.support / COMMANDS_DIR, search_path)
+            if self.podman:
+                os.symlink(self.podman, workspace.support / LAST_RESORT_DIR / "docker")
+            if self.client is not None:
+                self.client.install(workspace.home, workspace.support / COMMANDS_DIR)
 
     def create_service(
         self, processes: JobProcesses, workspace: Workspace, env: Mapping[str, str]
@@ -96,17 +88,11 @@ async def prepare_engine(
     job: PlannedJob, confinement: Confinement, search_path: str, images: ImageAccess
 ) -> AsyncGenerator[EngineSetup]:
     """Create the engine's socket and directories, and remove them on exit. Raise DiskFailed on disk errors."""
-    try:  # in a thread, because the PATH may have an unresponsive file system
-        podman, remedy = await trio.to_thread.run_sync(find_job_engine, confinement, search_path), ""
-    except NoEngine as error:
-        podman, remedy = "", str(error)
-    has_client = job.container is None and (podman or confinement.level == "host")  # a container has its own programs
-    plugins = find_user_plugins() if has_client else None
-    if not podman:
-        variables = find_daemon_variables() if confinement.level == "host" else {}
-        yield EngineSetup(confinement, remedy, variables, plugins=plugins)
+    # In a thread, because the PATH may have an unresponsive file system.
+    setup = await trio.to_thread.run_sync(_find_programs, job, confinement, search_path)
+    if not setup.podman:
+        yield setup
         return
-    confinement = replace(confinement, shown=(*confinement.shown, *(plugins or {}).values()))
     job_dir, image_dir = Path(confinement.job_dir), images.directory.resolve()
     temporary_dir, layers = job_dir.with_suffix(".images"), SavedLayers(image_dir)
     async with open_job_stores(image_dir, images.scopes, temporary_dir, saves=images.saves) as stores:
@@ -114,17 +100,33 @@ async def prepare_engine(
             storages = [store.storage for store in stores.readable]
             sets = layers.open(stack, images.scopes, storages)
             storages += [item.storage for item in sets]
-            config = JobEngineConfig(podman, job_dir, job_dir.with_suffix(".client"), tuple(storages))
+            config = JobEngineConfig(setup.podman, job_dir, job_dir.with_suffix(".client"), tuple(storages))
             stack.callback(remove_tree, config.client_dir)
             with translate_disk_errors(config.client_dir):
                 listener = stack.enter_context(config.listen())
-            prepared = config, listener, stores
-            yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, prepared, bool(sets), plugins)
+            confinement = config.extend(setup.confinement)
+            yield replace(setup, confinement=confinement, prepared=(config, listener, stores), has_layers=bool(sets))
             # The files of a deployment's image may have secrets that other branches must not read.
             if images.saves and job.environment is None and config.has_storage and not images.trace.is_tainted:
                 await _save_layers(layers, JobStorage(job_dir, config.storage), sets, images)
     if config.has_storage:  # a run without a daemon has no periodic cleanup
         await clean_stores(image_dir, lambda message: images.write(f"##[warning]{message}"))
+
+
+def _find_programs(job: PlannedJob, confinement: Confinement, search_path: str) -> EngineSetup:
+    uses_client = job.container is None  # a container has its own programs
+    try:
+        podman = find_job_engine(confinement, search_path)
+    except NoEngine as error:
+        if confinement.level != "host":
+            return EngineSetup(confinement, str(error))
+        client = find_client(search_path, has_own_engine=False) if uses_client else None
+        return EngineSetup(confinement, str(error), find_daemon_variables(), client=client)
+    is_builder = not has_remote_builder(job)
+    client = find_client(search_path, has_own_engine=is_builder) if uses_client else None
+    if client and client.user_files:
+        confinement = replace(confinement, shown=(*confinement.shown, *client.user_files))
+    return EngineSetup(confinement, variables=STEP_VARIABLES, podman=podman, is_builder=is_builder, client=client)
 
 
 async def _save_layers(layers: SavedLayers, storage: JobStorage, sets: Sequence[LayerSet], images: ImageAccess) -> None:

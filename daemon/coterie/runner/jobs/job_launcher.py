@@ -64,6 +64,7 @@ class JobLauncher:
     supervisors: Supervisors
     engines: EngineProvider
     spares: Spares
+    prepare_next_job: Callable[[], Awaitable[None]]
 
     async def run(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
         """Run a job whose workspace exists."""
@@ -122,13 +123,13 @@ class JobLauncher:
             exchange = stack.enter_context(ExchangeDirectory(workspace.files))
             search_path = request.config.base_env.get("PATH", "")
             engine = await stack.enter_async_context(prepare_engine(request.job, confinement, search_path, images))
-            actions.has_own_engine = engine.is_builder_for(request.job)
+            actions.has_own_engine = engine.is_builder
             processes = await stack.enter_async_context(
                 job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch)
             )
             # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before `hide_files`.
             env, container_env = self._prepare_environments(request, isolation, gpus, log.handle_line)
-            await trio.to_thread.run_sync(engine.install_client, request.job, workspace, search_path)
+            engine.install_client(workspace)
             installations = link_tool_caches(workspace, settings.isolation.tool_caches)
             link_repository_name(workspace, request.config.submission.git.repository)
             log.handle_line(f"Network: {confinement.network_description}")
@@ -204,6 +205,7 @@ class JobLauncher:
                     with trio.CancelScope(shield=True):
                         await containers.stop_own_engine()
                         await processes.kill_all()
+            await self.prepare_next_job()  # the CPU is idle while the kernel removes this job's network
         if containers.has_used_own_engine and (
             engine.has_layers or not (request.job.container or request.job.services)
         ):

@@ -150,9 +150,11 @@ class JobRunner:
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
+        return outcome
+
+    async def _prepare_next_job(self) -> None:
         if self._expects_more_jobs:
             await self.prepare_supervisor()
-        return outcome
 
     async def _launch(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
         # Lazy, so that `coterie run` loads the code for steps while the fork server sets up the job's network.
@@ -167,5 +169,6 @@ class JobRunner:
             supervisors=self.supervisors,
             engines=self.engines,
             spares=self.spares,
+            prepare_next_job=self._prepare_next_job,
         )
         return await launcher.run(request, gpus)
