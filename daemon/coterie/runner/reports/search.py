@@ -33,6 +33,9 @@ HEAD_BYTES: Final = 4096
 GIT_INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
 TICK_S: Final = 0.01
 """The longest interval of the kernel's timer. File times lag behind the clock by up to that much."""
+_TICK_S_MIN: Final = 0.001
+_FILE_CLOCK: Final = 5
+"""CLOCK_REALTIME_COARSE, from which the kernel takes file times."""
 _SKIPPED_DIRECTORIES: Final = frozenset({".git", "node_modules", "site-packages", "__pycache__"})
 _IMPORTING_ACTION: Final = re.compile(r"(?i)[^/]+/(checkout|cache(/restore)?|(action-)?download-artifact)@.*")
 
@@ -57,7 +60,10 @@ class ReportSearch:
             yield
         finally:
             self._imports.append(range(started_ns, time.time_ns()))
-        await trio.sleep(TICK_S)  # the next step's files must get later times
+        # The next step's files must get later times. The limit applies if the clock has been set back.
+        with trio.move_on_after(2 * TICK_S):
+            while time.clock_gettime_ns(_FILE_CLOCK) < self._imports[-1].stop:  # noqa: ASYNC110 - a tick has no event
+                await trio.sleep(_TICK_S_MIN)
 
     def collect(self, masker: Masker) -> JobTests | None:
         """Return the results in the job's reports, or None if there are none. This call blocks."""
