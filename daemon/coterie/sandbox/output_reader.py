@@ -31,6 +31,9 @@ LINE_CHARS_MAX: Final = 1024 * 1024
 """Longer lines are delivered in chunks. The limit is high because commands like `::set-output` carry whole outputs."""
 READ_BYTES: Final = 16 * 1024
 """Limits a block of short lines, which is processed without a pause."""
+BATCH_S: Final = 0.01
+BATCH_BYTES: Final = 1024
+"""After less output than this, the reader lets more accumulate, because waking up costs much more than a line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,15 +62,23 @@ class OutputReader:
         self._slicer = TimeSlicer()
         self.is_closed = False
 
-    async def read(self) -> None:
-        """Deliver lines until EOF. After a cancellation, this method can be called again without losing any line."""
+    async def read(self, batch_s: float = 0) -> None:
+        """Deliver lines until EOF, at most `batch_s` late.
+
+        After a cancellation, this method can be called again without losing any line.
+        """
+        batch_bytes = 0
         while not self.is_closed:
             try:
                 data = os.read(self._descriptor, READ_BYTES)
             except BlockingIOError:
+                if batch_s and 0 < batch_bytes < BATCH_BYTES:
+                    await trio.sleep(batch_s)
+                batch_bytes = 0
                 await trio.lowlevel.wait_readable(self._descriptor)
                 continue
             if data:
+                batch_bytes += len(data)
                 await self._deliver(self._lines.feed_blocks(data))
                 await self._slicer.yield_if_due()  # the data may not have completed a line
                 await trio.lowlevel.checkpoint_if_cancelled()
@@ -91,7 +102,7 @@ class OutputReader:
     async def read_in_background(self) -> AsyncGenerator[None]:
         """Read the output in a background task until the context exits."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.read)
+            nursery.start_soon(self.read, BATCH_S)
             yield
             nursery.cancel_scope.cancel()
 

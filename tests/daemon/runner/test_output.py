@@ -99,3 +99,19 @@ async def test_slow_lines_do_not_starve_other_tasks(monkeypatch: pytest.MonkeyPa
         await output.read()
     assert "line line line" not in " ".join(seen)  # Trio schedules the two tasks in random order.
     assert seen.count("line") == 100
+
+
+@pytest.mark.parametrize(("line_bytes", "batches"), [(10, 11), (5000, 100)])
+async def test_only_trickling_output_is_read_in_batches(autojump_clock, line_bytes: int, batches: int) -> None:
+    reading, writing = os.pipe()
+    written, delivered = [], []
+    output = OutputReader(reading, OutputListener(lambda _: delivered.append(trio.current_time())))
+    async with output.read_in_background():
+        for _ in range(100):
+            os.write(writing, b"x" * line_bytes + b"\n")
+            written.append(trio.current_time())
+            await trio.sleep(0.001)
+    os.close(writing)
+    await output.read()
+    assert len(set(delivered)) == batches
+    assert all(end - start < 0.011 for start, end in zip(written, delivered, strict=True))
