@@ -1,12 +1,16 @@
 """Tests for the obstacles that `coterie doctor` and `--dry-run` report in advance."""
 
 import os
+import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from coterie.cli.admin.doctor_machine import check_container_engine
 from coterie.cli.admin.doctor_workflows import check_workflows
+from coterie.runner.containers.job_engine import HELPER_DIRS
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
 from support.container_engine import require_container_engine
@@ -132,6 +136,26 @@ def test_doctor_starts_a_container(isolation: str) -> None:
     require_container_engine()
     check = check_container_engine(Settings(container_engine="auto", isolation=isolation))
     assert check.level == "ok", check.value
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("docker")
+@pytest.mark.skipif(os.geteuid() != 0, reason="the test replaces a program in a mount namespace")
+@pytest.mark.parametrize("name", ["aardvark-dns", "docker", "conmon"])
+def test_doctor_names_a_program_that_is_broken_in_jobs(tmp_path: Path, name: str) -> None:
+    require_container_engine()
+    program = shutil.which(name, path=":".join((*HELPER_DIRS, os.environ["PATH"])))
+    original, broken = shutil.copy(program, tmp_path), tmp_path / "broken"
+    broken.write_text(f'#!/bin/sh\nexec {original} "$@" 2>&-\n')  # jobs cannot see the original
+    broken.chmod(0o755)
+    code = (
+        "from coterie.cli.admin.doctor_machine import check_container_engine as check;"
+        "from coterie.settings.settings import Settings;"
+        "print(check(Settings(container_engine='podman', isolation='bwrap')).value)"
+    )
+    script = 'ip link set lo up && mount --bind "$0" "$1" && exec "$2" -c "$3"'
+    command = ["unshare", "--mount", "--net", "sh", "-c", script, broken, program, sys.executable, code]
+    assert name in subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=120).stdout
 
 
 def test_doctor_reports_an_engine_that_responds_but_starts_nothing(

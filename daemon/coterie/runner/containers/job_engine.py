@@ -31,6 +31,7 @@ from coterie.sandbox.processes.process_calls import open_memfd
 from coterie.system.locations import shorten_socket_path
 
 STARTS_MAX: Final = 3
+STOPPED_PREFIX: Final = "##[warning]The job's container engine stopped: "
 OUTPUT_BYTES_MAX: Final = 4 * 1024**2
 HELPER_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.engine")
 STEP_VARIABLES: Final[Mapping[str, str]] = {
@@ -180,7 +181,7 @@ class JobEngineService:
                 await trio.lowlevel.wait_readable(self._listener)
                 self.has_started = True
                 on_start()
-                write(f"##[warning]The job's container engine stopped: {await self._run()}")
+                write(STOPPED_PREFIX + await self._run())
         self._stopped.set()
 
     async def _run(self) -> str:
