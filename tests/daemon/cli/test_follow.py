@@ -15,9 +15,9 @@ from rich.console import Console
 from coterie.cli.render.live import render_run
 from coterie.cli.render.log_text import strip_timestamp
 from coterie.cli.workflow.follow import RunFollower
-from coterie.cli.workflow.logs import JobLogSource, follow_lines
+from coterie.cli.workflow.logs import JobLogSource, follow_lines, print_logs
 from coterie.client.calls.client import Client, Document
-from coterie.cluster.views import RunView
+from coterie.cluster.views import AttemptView, RunView
 from coterie_protocols.errors import TryLater
 from support.fake_daemon import OTHER, PEER, RUN, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
 
@@ -69,6 +69,18 @@ def test_follows_a_job_log_across_attempts(client: Client, fake_daemon: FakeDaem
     assert [strip_timestamp(next(lines)), next(lines)] == ["hello", "again"]
     fake_daemon.update_run(make_run_view(status="success", jobs=(make_job_view("build", attempt=2),)))
     assert list(lines) == []
+
+
+@pytest.mark.parametrize("status", ["queued", "waiting", "cancelled"])
+def test_the_logs_of_a_run_include_a_job_that_lost_its_lease(
+    client: Client, fake_daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], status: str
+) -> None:
+    lost = AttemptView(1, PEER, "lost", "", "2026-11-21T14:31:00Z", None, superseded=True)
+    jobs = (make_job_view("build", status, attempt=0, attempts=(lost,)), make_job_view("deploy", "waiting"))
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=jobs)
+    print_logs(JobLogSource(client, client.run("abc")), None, None, False, False, False)
+    output = "".join(capsys.readouterr())
+    assert ("hello" in output, "deploy" in output) == (True, False)
 
 
 @pytest.mark.parametrize("sent_before", [0, 1])

@@ -31,7 +31,13 @@ from coterie.cli.workflow.follow import (
 from coterie.cli.workflow.targets import find_job, find_jobs, find_run, is_execution
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.client.calls.client_executions import FINISHED_STATUSES
-from coterie.formats.documents import ExecutionDocument, ExecutionStepDocument, RunDocument, RunOrExecutionDocument
+from coterie.formats.documents import (
+    ExecutionDocument,
+    ExecutionStepDocument,
+    JobDocument,
+    RunDocument,
+    RunOrExecutionDocument,
+)
 from coterie_protocols.errors import TryLater, UserError
 
 FOLLOWED_MAX = 32  # logs that are followed concurrently
@@ -152,7 +158,8 @@ def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> No
 class LoggedPart(NamedTuple):
     """A job or a step.
 
-    `attempt` is the number of its latest attempt, or 0 before the first. It can have a log only if `started` is true.
+    `attempt` is the number of its latest attempt, or 0 before the first. `started` is false while it waits for an
+    attempt, which may be a retry.
     """
 
     attempt: int
@@ -247,7 +254,14 @@ class StepLogSource:
 
 def _index_jobs(run: RunDocument, selected: Collection[str]) -> LoggedParts:
     jobs = (job for job in run["jobs"] if not selected or job["id"] in selected)
-    return {job["id"]: _make_part(job["attempt"], job["status"], JOB_FINISHED) for job in jobs}
+    return {job["id"]: _make_part(_find_latest_attempt(job), job["status"], JOB_FINISHED) for job in jobs}
+
+
+def _find_latest_attempt(job: JobDocument) -> int:
+    """A job's `attempt` does not count one that was lost or released."""
+    if job["attempt"] and (job["status"] == "running" or job["status"] in JOB_FINISHED):
+        return job["attempt"]
+    return max((attempt["attempt"] for attempt in job.get("attempts", ()) if attempt["superseded"]), default=0)
 
 
 def _index_steps(steps: Iterable[ExecutionStepDocument]) -> LoggedParts:
@@ -343,10 +357,10 @@ def _print_all(logs: LogSource, parts: LoggedParts, show: LogPrinter) -> None:
     """Print all logs. If a log is unavailable, print the error, continue, and finally exit with that error's code."""
     exit_code = 0
     for name, part in parts.items():
-        if not part.started or not part.attempt:
+        if not part.attempt:
             continue
         try:
-            for _, block in split_blocks(logs.read(name, None, False)):
+            for _, block in split_blocks(logs.read(name, None if part.started else part.attempt, False)):
                 show(name, block)
         except RequestRejected as error:
             if error.exit_code not in logs.ignored_exit_codes:
