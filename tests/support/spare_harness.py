@@ -22,7 +22,13 @@ class SpareHarness(RunnerHarness):
         settings = RunnerSettings(env=env, grace=SHORT_GRACE, isolation=isolation, offers_sudo=False)
         super().__init__(directory, replace(settings, strict=StrictSettings()))
         self.bytes_max, self.is_paused = 10**10, False
-        self.preparer = SparePreparer(self.jobs, self.blobs, lambda: self.bytes_max, lambda: self.is_paused)
+        self._scanned_max = self.bytes_max
+        self.preparer = SparePreparer(
+            self.jobs, self.blobs, self._scan, lambda: self._scanned_max, lambda: self.is_paused
+        )
+
+    async def _scan(self) -> None:
+        self._scanned_max = self.bytes_max
 
     async def run_job(
         self, steps: str, job: str = "", source: Cid | None = None, ref: str = "refs/heads/main", fork: int = 0

@@ -238,7 +238,7 @@ def build_services(
     restartable: list[BackgroundTask] = [
         blob_fetcher.run,
         collector.run,
-        _build_spare_preparer(components, inventory).run,
+        _build_spare_preparer(components, collector).run,
         job_api.run,
         paused_jobs.run,
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
@@ -310,12 +310,13 @@ def _build_inventory(settings: Settings, components: DaemonComponents) -> Invent
     )
 
 
-def _build_spare_preparer(components: DaemonComponents, inventory: Inventory) -> SparePreparer:
+def _build_spare_preparer(components: DaemonComponents, collector: BlobCollector) -> SparePreparer:
     replica = components.peer.replica
     return SparePreparer(
         components.jobs,
         components.blobs,
-        inventory.compute_spare_bytes_max,
+        collector.scan,
+        collector.inventory.compute_spare_bytes_max,
         lambda: bool(replica.capacity.get_pause_reason(replica.me)),
     )
 

@@ -109,7 +109,7 @@ class BlobCollector:
         """Collect periodically until cancelled. Disk errors are logged, and the next collection retries."""
         # Take a baseline: the time may jump soon after boot.
         self.clock.is_steady(self.wall_ms() / 1000, trio.current_time())
-        await self._log_errors(self.inventory.scan)
+        await self.scan()
         while True:
             await self._log_errors(partial(trio.to_thread.run_sync, self.blobs.allocate_reserve))
             with self.changes.watch() as changes:
@@ -118,6 +118,11 @@ class BlobCollector:
                 with trio.move_on_after(IDLE_INTERVAL_S if self.is_settled else 0):
                     while await anext(changes) is None:
                         pass
+
+    async def scan(self) -> None:
+        """Update the inventory's sizes. Disk errors are logged."""
+        async with self._lock:
+            await self._log_errors(self.inventory.scan)
 
     async def _log_errors(self, operation: Callable[[], Awaitable[object]]) -> None:
         try:

@@ -1,6 +1,6 @@
 """Builds the spare copies that jobs have requested, while no job is running and the machine is not paused."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Final
 from uuid import uuid4
@@ -32,10 +32,11 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class SparePreparer:
-    """Builds the spares of `jobs`. `get_bytes_max` returns the disk space that all of them may use."""
+    """Builds the spares of `jobs`. `get_bytes_max` returns the disk space that they may use, as of the last `scan`."""
 
     jobs: JobRunner
     blobs: Blobs
+    scan: Callable[[], Awaitable[None]]
     get_bytes_max: Callable[[], int]
     is_paused: Callable[[], bool]
 
@@ -48,11 +49,18 @@ class SparePreparer:
 
     async def prepare_all(self) -> None:
         """Build the pending spares, most recently used first."""
+        is_scanned = False
         while True:
+            if not (is_scanned or self.is_paused()) and (
+                self.jobs.spares.size_bytes or self.jobs.spares.find_pending()
+            ):
+                await self.scan()  # the jobs have added blobs and images
+                is_scanned = True
             await self.jobs.spares.trim(self.get_bytes_max())
             if (pending := self.jobs.spares.find_pending()) is None:
                 return
-            if self.is_paused():
+            if self.is_paused() or not is_scanned:
+                is_scanned = False
                 await trio.sleep(PAUSE_POLL_S)
                 continue
             async with trio.open_nursery() as nursery:

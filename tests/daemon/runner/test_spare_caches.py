@@ -247,7 +247,11 @@ async def test_cache_outside_the_jobs_directories_gets_no_spare(tmp_path: Path) 
 
 
 @pytest.mark.nightly
-async def test_spare_that_exceeds_the_budget_is_not_kept(harness: SpareHarness) -> None:
+@pytest.mark.parametrize("is_ready", [False, True])
+async def test_spare_that_exceeds_the_budget_is_not_kept(harness: SpareHarness, is_ready: bool) -> None:
+    """The budget has shrunk since the last scan."""
+    if is_ready:
+        await harness.preparer.prepare_all()
     [cache] = harness.store.list_caches()
     harness.bytes_max = cache.size_bytes + 1
     await harness.preparer.prepare_all()
