@@ -76,6 +76,17 @@ async def test_resolves_tags_branches_and_commits(hub: Path, tmp_path: Path, kin
         await download_action_file(sources, out, "me/nothing@v1")
 
 
+@pytest.mark.parametrize("kind", ["mirror", "url"])
+async def test_an_action_can_use_sha256(tmp_path: Path, kind: str) -> None:
+    git(tmp_path, "init", "-q", "-b", "main", "--object-format=sha256", str(repository := tmp_path / "me/hello"))
+    (repository / "action.yml").write_text(HELLO)
+    git(repository, "add", "-A")
+    git(repository, "commit", "-qm", "one")
+    url = ActionSources(url=tmp_path.as_uri(), cache=tmp_path / "cache")
+    sources = ActionSources(mirrors=tmp_path) if kind == "mirror" else url
+    assert await download_action_file(sources, tmp_path / "out", "me/hello@main") == HELLO
+
+
 async def test_fetches_unadvertised_commits_over_protocol_v0(hub: Path, tmp_path: Path, monkeypatch) -> None:
     for name, value in {"COUNT": "1", "KEY_0": "protocol.version", "VALUE_0": "0"}.items():
         monkeypatch.setenv(f"GIT_CONFIG_{name}", value)

@@ -46,6 +46,7 @@ PUBLIC_HOSTS: Final = ("code.forgejo.org", "data.forgejo.org", "codeberg.org", "
 """The hosts that untrusted jobs may name in `uses`. Any other could be on this machine's own network."""
 FILE_NAME_BYTES_MAX: Final = 230
 """Owners and refs become the names of files, which have at most 255 bytes including the affixes added here."""
+_SHA256_CHARS: Final = 64
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,200}", re.ASCII)
 _REF: Final = re.compile(r"(?!-|\.\.?$)[\w./+#-]+")
@@ -416,7 +417,8 @@ async def _fetch_once(
     if not git_dir.exists():
         env = await build_environment()
         with _stage_directory(git_dir) as staging_dir:
-            await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
+            kind = ["--object-format=sha256"] if len(commit) == _SHA256_CHARS else []  # older versions lack the option
+            await git("init", "--quiet", "--bare", *kind, str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
             await _fetch_commit(staging_dir, url, commit, env)
             if is_public:
                 (staging_dir / _PUBLIC_COMMIT_MARKER).write_text(url)
