@@ -147,3 +147,42 @@ async def test_the_checkout_of_a_private_repository_says_how_to_get_access(harne
         finally:
             server.shutdown()
     assert "pass a secret as `token` or `ssh-key`" in harness.runner_harness.log.text, result.reason
+
+
+@pytest.mark.needs_tool("git-lfs")
+async def test_a_step_can_pull_lfs_files_without_system_filters(harness: CheckoutHarness) -> None:
+    """A container action, which may lack git-lfs, has the same HOME and sees the repository at another path."""
+    commit_large_file(harness.root)
+    run_git(harness.root, "push", "-q", "origin", "main")
+    script = """
+- run: |
+    set -x; cd 'a [b]'
+    grep '^oid sha256:' model.bin
+    git lfs pull
+    test "$(cat model.bin)$(git status --porcelain)" = weights
+    cp -a . ../elsewhere
+    test -z "$(git -C ../elsewhere config --get-regexp ^filter)"
+    git lfs install --skip-smudge
+    git config filter.lfs.process | grep -e --skip
+"""
+    await harness.assert_succeeds(configure_machine() + CHECKOUT + "  with: {path: 'a [b]'}" + script)
+
+
+@pytest.mark.needs_tool("git-lfs")
+@pytest.mark.parametrize("scope", ["--system", ""], ids=["system", "job"])
+async def test_installed_lfs_filters_are_not_overridden(harness: CheckoutHarness, scope: str) -> None:
+    commit_large_file(harness.root)
+    steps = configure_machine(f"git lfs install {scope} --skip-repo --skip-smudge") + CHECKOUT
+    await harness.assert_succeeds(steps + "- run: git config filter.lfs.process | grep -e --skip")
+
+
+@pytest.mark.parametrize("by_commit", [False, True])
+async def test_another_repository_can_use_sha256(harness: CheckoutHarness, tmp_path: Path, by_commit: bool) -> None:
+    run_git(tmp_path, "init", "-q", "-b", "main", "--object-format=sha256", str(tool := tmp_path / "tool"))
+    (tool / "name").write_text("tool")
+    run_git(tool, "add", ".")
+    run_git(tool, "commit", "-qm", "tool")
+    ref = run_git(tool, "rev-parse", "HEAD") if by_commit else ""
+    steps = configure_machine(f"git config --system url.file://{tool}.insteadOf http://127.0.0.1:1/its/tool")
+    steps += CHECKOUT + f"  with: {{repository: its/tool, ref: '{ref}', github-server-url: 'http://127.0.0.1:1'}}\n"
+    await harness.assert_succeeds(steps + "- run: test $(cat name) = tool && git fsck")

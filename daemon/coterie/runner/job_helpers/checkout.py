@@ -28,9 +28,10 @@ from coterie.runner.job_helpers.git_program import (
     remove_token,
     to_ssh_url,
 )
-from coterie.runner.job_helpers.large_files import check_out_large_files
+from coterie.runner.job_helpers.large_files import check_out_large_files, provide_filters
 from coterie.runner.job_helpers.simulated_refs import add_unpushed_refs, simulate_ref
 from coterie.runner.job_helpers.submitted_source import (
+    adopt_object_format,
     check_out_submodules,
     compute_depth_to_remote,
     create_origin,
@@ -103,7 +104,7 @@ def run(
         options = replace(options, spare=_open_spare(spare, archive))
     if not archive and shutil.which("git") is None:
         raise UserError("git is not installed")
-    with ignore_machine_configuration():
+    with ignore_machine_configuration() as system_settings:
         try:
             commit = (
                 _check_out_archive(Path(archive), dest, options) if archive else _check_out_remote(dest, url, options)
@@ -113,6 +114,8 @@ def run(
                 options.spare.remove()
             if not options.persist and (dest / ".git" / "config").exists() and shutil.which("git"):
                 _remove_tokens(Git(dest), options)
+        if commit and not (options.lfs or options.staged):
+            provide_filters(Git(dest), system_settings)
         branch = Git(dest).query("symbolic-ref", "--quiet", "HEAD") if commit and not options.own else ""
         may_be_deeper = commit and options.fetched and options.deepens and options.depth == 1
         is_deeper = bool(may_be_deeper and Git(dest).query("rev-parse", "--quiet", "--verify", "HEAD^"))
@@ -394,6 +397,7 @@ def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
     git = _init(dest, "", url, options)
     try:
         ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
+        adopt_object_format(git, commit)
         _fetch(git, ref, commit, options)
     except UserError as error:
         raise UserError(explain_denied_access(error.message), error.hint) from None
@@ -424,7 +428,7 @@ def _finish(git: Git, options: _CheckoutOptions, archive: Path | None = None) ->
     if options.submodules:
         copy_credentials_to_submodules(git)
     if options.lfs:
-        check_out_large_files(git, bool(options.submodules), archive)
+        check_out_large_files(git, bool(options.submodules), archive, options.staged)
     commit = git.run("rev-parse", "HEAD").strip()
     log_line(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
     return commit

@@ -45,17 +45,18 @@ def has_default_file_settings(git: Git) -> bool:
 
 
 @contextmanager
-def ignore_machine_configuration() -> Generator[None]:
+def ignore_machine_configuration() -> Generator[list[tuple[str, str]]]:
     """Make the Git commands of this process ignore all system settings that do not concern access to remotes.
 
     Git LFS files are written as pointers even if the job installed the filters, so only `lfs: true` downloads them.
+    Yield all system settings, which later steps still have.
     """
     settings = _read_system_settings()
     with NamedTemporaryFile("w", errors="surrogateescape", prefix="gitconfig-") as file:
         file.writelines(_format_setting(name, value) for name, value in settings if name.startswith(_ACCESS_SETTINGS))
         file.flush()
         os.environ.update(GIT_CONFIG_SYSTEM=file.name, GIT_ATTR_NOSYSTEM="1", GIT_LFS_SKIP_SMUDGE="1")
-        yield
+        yield settings
 
 
 def _read_system_settings() -> list[tuple[str, str]]:

@@ -3,7 +3,9 @@
 Source: git-lfs, docs/spec.md; git-update-index(1).
 """
 
+import os
 import re
+import shutil
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -15,9 +17,31 @@ from coterie_protocols.errors import UserError
 
 _POINTER_BYTES_MAX: Final = 1024
 _POINTER: Final = re.compile(rb"version https?://\S+\s+(?:ext-.*\s+)*oid sha256:")
+_FILTERS: Final = """[filter "lfs"]
+clean = git-lfs clean -- %f
+smudge = git-lfs smudge -- %f
+process = git-lfs filter-process
+required = true
+"""
 
 
-def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None) -> None:
+def provide_filters(git: Git, system_settings: Iterable[tuple[str, str]]) -> None:
+    """Give a repository that uses Git LFS the filters that GitHub's images have, unless it has some.
+
+    Without them, `git lfs pull` leaves the pointers. They apply only at this path, because containers that lack git-lfs
+    see the repository at another.
+    """
+    attributes, setting = git.directory / ".gitattributes", "filter.lfs.clean"
+    if not os.path.isfile(attributes) or attributes.is_symlink() or b"filter=lfs" not in attributes.read_bytes():
+        return
+    if setting in dict(system_settings) or not shutil.which("git-lfs") or git.query("config", setting):
+        return
+    (file := git.directory / ".git" / "lfs-filters").write_text(_FILTERS)
+    pattern = re.sub(r"[*?[\\]", r"\\\g<0>", str(git.directory.resolve()))
+    git.run("config", "--global", f"includeIf.gitdir:{pattern}/.path", str(file))
+
+
+def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None, is_staged: bool) -> None:
     """Take the content from `archive`, if the submitted work tree is checked out, and download what it lacks.
 
     The archive comes first, because no remote has the content of uncommitted or unpushed files.
@@ -32,6 +56,18 @@ def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None
             _refresh_index(git, paths)
         if pointers := [*filter(_is_pointer, paths)]:
             _download(git, pointers)
+        if is_staged and paths:
+            _make_index_portable(git, paths)
+
+
+def _make_index_portable(git: Git, paths: Iterable[Path]) -> None:
+    """Let git see that copies of the files are unchanged without running git-lfs, which a container may lack."""
+    git.run("config", "core.checkStat", "minimal")
+    git.run("config", "core.trustCtime", "false")
+    for path in paths:
+        status = path.stat()
+        os.utime(path, (status.st_atime, status.st_mtime - 1))  # git reads a file from the same second as the index
+    git.run("update-index", "-q", "--refresh")
 
 
 def _download(git: Git, pointers: list[Path]) -> None:

@@ -35,6 +35,13 @@ def init(git: Git, commit: str) -> None:
     git.run("config", "gc.auto", "0")
 
 
+def adopt_object_format(git: Git, commit: str) -> None:
+    """Give an empty SHA-1 repository the object format of `commit`, which `git init` refuses to do."""
+    if len(commit) == SHA256_CHARS:
+        git.run("config", "core.repositoryFormatVersion", "1")
+        git.run("config", "extensions.objectFormat", "sha256")
+
+
 def import_pack(git: Git, archive: Path, shallow: Iterable[str], index: Callable[[Path], bool] | None = None) -> None:
     """Import a source tree's objects into a new repository. `shallow` lists the commits whose parents were omitted.
 
