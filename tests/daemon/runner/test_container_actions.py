@@ -14,9 +14,10 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.built_in.action import translate_lines
+from coterie.runner.built_in.container_runtime import _locate_libraries
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level
-from support.checkout_harness import CheckoutHarness
+from support.checkout_harness import CheckoutHarness, run_git
 from support.container_engine import IMAGE, require_container_engine
 from support.ordinary_user import NOBODY, run_as_ordinary_user
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
@@ -41,6 +42,13 @@ async def run(harness: CheckoutHarness, steps: str, container: str = IMAGE) -> s
 
 def test_translates_every_path_of_an_input() -> None:
     assert translate_lines("/a\n  !/a/b\nc/a", lambda path: f"/x{path}") == "/x/a\n  !/x/a/b\nc/a"
+
+
+def test_pythons_own_library_precedes_that_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "read_text", lambda *_, **__: "1 /lib/libc.so.6\n2 /opt/lib/libpython3.so\n3 /lib/ld-2.so")
+        _, directories = _locate_libraries()
+    assert directories[:2] == ["/opt/lib", "/lib"]
 
 
 @pytest.mark.parametrize("level", ["host", pytest.param("bwrap", marks=pytest.mark.nightly)])
@@ -105,6 +113,27 @@ async def test_actions_use_the_tools_of_the_image(tmp_path: Path, git_image: str
 """
     log = await run(harness, steps, f"{{image: {git_image}, options: --user 1234}}")
     assert "the machine's git" not in log
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("git-lfs")
+async def test_git_status_works_after_an_lfs_checkout_without_git_lfs(tmp_path: Path, git_image: str) -> None:
+    harness = make_harness(tmp_path)
+    run_git(harness.root, "lfs", "install", "--local")
+    run_git(harness.root, "lfs", "track", "*.bin")
+    (harness.root / "model.bin").write_text("weights")
+    run_git(harness.root, "add", ".")
+    run_git(harness.root, "commit", "-qm", "large")
+    steps = """
+- {uses: actions/checkout@v5, with: {lfs: true}}
+- run: |
+    set -x
+    echo 4 >file
+    test "$(tail model.bin)$(git status --porcelain 2>&1)" = "weights M file"
+    printf changed >model.bin
+    if git add model.bin; then exit 1; fi
+"""
+    await run(harness, steps, f"{{image: {git_image}, options: --user 1234}}")
 
 
 @pytest.mark.nightly

@@ -73,7 +73,8 @@ def _locate_libraries() -> tuple[str, list[str]]:
     lines = Path("/proc/self/maps").read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     files = dict.fromkeys(line[line.index("/") :].removesuffix(" (deleted)") for line in lines if "/" in line)
     loader = next((file for file in files if os.path.basename(file).startswith("ld-")), "")
-    libraries = (file for file in files if os.path.basename(file).startswith(("libpython", "libc.so", "libc-", "ld-")))
+    prefixes = ("libpython", "libc.so", "libc-", "ld-")  # in this order, because the system may have another libpython
+    libraries = (file for prefix in prefixes for file in files if os.path.basename(file).startswith(prefix))
     # conda keeps the libraries of Python's modules in its prefix.
     own = [] if sys.base_prefix == "/usr" else [os.path.realpath(f"{sys.base_prefix}/lib")]
     return loader, list(dict.fromkeys((*map(os.path.dirname, libraries), *own)))
