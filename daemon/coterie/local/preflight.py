@@ -132,7 +132,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
         if not _may_have_identity(job):
             problem = "a login needs an OpenID Connect token, which the job may not request"
             yield Obstacle("token", problem, "add `id-token: write` to its `permissions`", login.is_conditional)
-    if capabilities.token_fix and _uses_token(job, steps):
+    if capabilities.token_fix and (_uses_token(job, steps) or any(map(_needs_default_token, reachable))):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
     if _uses_check_run_id(job, steps):
         fix = "identify the job by github.run_id and github.job, or keep the workflow on the forge"
@@ -155,6 +155,12 @@ def _list_templates(job: InspectedJob, steps: Iterable[Step]) -> list[str]:
 
 def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
     return any(mentions_token(text, job.submission.git.host_type) for text in _list_templates(job, steps))
+
+
+def _needs_default_token(step: ReachableStep) -> bool:
+    """Return whether a step fails without `github.token`, although the workflow does not mention it."""
+    reads_repository = step.action is not None and step.action.key == "docker/metadata-action"
+    return reads_repository and not step.may_fail and "github-token" not in step.inputs
 
 
 def _uses_identity(steps: Iterable[Step]) -> bool:

@@ -61,13 +61,15 @@ def predict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Predict:
     monkeypatch.setattr(Machine, "can_switch_users", False)
     monkeypatch.setattr(Machine, "podman_version", (4, 3, 1))
 
-    def predict(steps: str, job: str = "", level: str = "landlock", on: str = "push", **facts: object) -> list[str]:
+    def predict(
+        steps: str, job: str = "", level: str = "landlock", on: str = "push", token_fix: str = "", **facts: object
+    ) -> list[str]:
         machine = Machine(RunnerSettings(), "")
         vars(machine).update(_isolation=Isolation(Confinement(level)), packages={"curl"}, docker_error="", **facts)
         text = make_single_job_workflow(steps, job=job).replace("on: push", f"on: {on}", 1)
         plan = plan_workflow("ci.yml", text, event="push")
         submission = Submission(plan, "push", {}, {}, RunMetadata(ref="refs/heads/main"), {"ci.yml": text})
-        capabilities = Capabilities(lambda _: (), False, (), machine, "", "")
+        capabilities = Capabilities(lambda _: (), False, (), machine, "", token_fix)
         obstacles = find_obstacles([InspectedJob("it", plan.jobs[0], submission)], capabilities, tmp_path)
         return [item.problem.rpartition(": ")[0] + "?" * item.is_conditional for item in obstacles]
 
@@ -215,6 +217,14 @@ def test_reports_a_login_without_the_permission(predict: Predict, action: str, w
     assert predict(step % with_token, on="[push, workflow_call]") == []  # the caller may grant it
     for permissions in ("write-all", "{id-token: write}"):
         assert problem not in predict(step % with_token, f"permissions: {permissions}")
+
+
+def test_reports_an_action_that_needs_its_default_token(predict: Predict) -> None:
+    step = "- uses: docker/metadata-action@v5"
+    assert predict(step, token_fix="set it") == ["GITHUB_TOKEN is empty"]
+    assert predict(step) == []
+    for extra in ("with: {github-token: other}", "continue-on-error: true"):
+        assert predict(f"{step}\n  {extra}", token_fix="set it") == []
 
 
 BUILD = "- uses: docker/build-push-action@v6\n  with: "
