@@ -102,6 +102,10 @@ async def test_commands_that_podman_lacks_work_as_with_docker(tmp_path: Path, do
     for network in bridge host; do
       docker run --rm --network $network --add-host job:host-gateway app wget -qO- http://job:8123/page
     done
+    for network in default host; do
+      printf 'FROM app\\nRUN wget -O- http://job:8123/page' |
+        docker build --quiet --no-cache --network $network --add-host job=host-gateway -
+    done
     busybox httpd -p 8124
     docker run --detach --name web --publish 8125:80 --publish 127.0.0.1:8126:81 app sleep 60
     docker exec web timeout 20 wget -qO- http://172.17.0.1:8124/page

@@ -52,6 +52,49 @@ async def test_a_cached_stage_is_mounted_whole(tmp_path: Path) -> None:
     assert result.status == "success", harness.log.text
 
 
+async def test_cached_instructions_get_the_current_arguments(tmp_path: Path) -> None:
+    cases = {
+        'ENV A="$V" B=^a$': "A=7002 B=^a$]",
+        "ENV C $DERIVED": "C=x7002]",
+        "LABEL a=${V:-none}": "a:7002 ",
+        "USER $V": "user=7002.",
+        "WORKDIR /$V": "dir=/7002.",
+        "EXPOSE $V": "7002/tcp",
+        'VOLUME ["/$V"]': "[/7002:",
+    }
+    start = "ARG GLOBAL\nARG V=$GLOBAL\nFROM scratch\nCOPY file /\nARG V\nARG DERIVED=x$V\n"
+    files = {f"{number}.case": start + instruction for number, instruction in enumerate(cases)}
+    steps = """
+- run: |
+    build() { docker build --quiet --file $1 --build-arg GLOBAL=$2 ${3-} .; }
+    fields='{{.Env}} {{.Labels}} user={{.User}}. dir={{.WorkingDir}}. {{.ExposedPorts}} {{.Volumes}}'
+    for file in *.case; do
+      first=$(build $file 7001)
+      docker inspect --format "{{with .Config}}$fields{{end}}" $(build $file 7002)
+    done
+    test $first = $(build $file 7001 --build-arg=UNUSED=1)
+    build copy 1
+    build copy 2 --output=out
+    test -f out/2/file
+"""
+    harness = make_harness(tmp_path / "runner")
+    result = await run(harness, steps, files={**files, "file": "", "copy": start + "COPY file /$V/"})
+    assert [text for text in cases.values() if text not in harness.log.text] == [], harness.log.text
+    assert result.status == "success", harness.log.text
+
+
+async def test_platforms_do_not_share_cached_images(tmp_path: Path) -> None:
+    steps = """
+- run: |
+    for name in arm64 amd64 riscv64; do
+      test $(docker inspect --format '{{.Architecture}}' $(docker build --quiet --platform linux/$name .)) = $name
+    done
+"""
+    harness = make_harness(tmp_path / "runner")
+    result = await run(harness, steps, files={"Dockerfile": "FROM scratch\nCOPY Dockerfile /"})
+    assert result.status == "success", harness.log.text
+
+
 def test_here_documents_are_not_instructions() -> None:
     content = b"FROM a\n# RUN \\\nRUN python \\\n <<'END'\nfrom os import path\nEND\nRUN echo 'a <<END b'\nUSER 1\n"
     instructions = parse_instructions(content)

@@ -117,6 +117,18 @@ async def test_an_image_whose_instructions_have_a_secret_is_not_saved(tmp_path: 
 
 
 @pytest.mark.parametrize(
+    ("instruction", "is_saved"),
+    [('ENV A="${V}"', False), ("USER $V", False), ("ENV A=$PATH", True), ("CMD $V", True), ("USER $V${_key_1}", True)],
+)
+async def test_an_image_that_any_value_of_an_argument_would_match_is_not_saved(
+    tmp_path: Path, instruction: str, is_saved: bool
+) -> None:
+    history = [{"created_by": f"/bin/sh -c #(nop) {text}"} for text in ("ARG U V", instruction)]
+    await save(tmp_path, "a", config=json.dumps({"history": history}))
+    assert bool(list_usable(tmp_path)) == is_saved
+
+
+@pytest.mark.parametrize(
     "text", ["{", "7", "[7]", '[{"id": "../../x"}]', '[{"id": "imagea", "layer": [1]}]', "[" * 9999]
 )
 def test_damaged_records_are_refused(tmp_path: Path, text: str) -> None:

@@ -147,7 +147,7 @@ def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obst
 def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> Iterator[Obstacle]:
     content = dockerfile.encode(errors="replace")
     yield from find_dockerfile_limits(content, machine.podman_version, is_compose=is_compose)
-    adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, has_platform=False, marks_targets=True)[0])
+    adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, marks_targets=True)[0])
     original = list_flags(content) if is_compose else []
     for name, pattern, version in _NEWER_FLAGS:
         if not (

@@ -1,9 +1,12 @@
-"""The rules for the names of container images. Job helpers use them too, so this module imports nothing slow."""
+"""The rules for the names and cache keys of images. Job helpers use them, so this module imports nothing slow."""
 
 import re
 from typing import Final
 
 HUB: Final = "docker.io"
+UNEXPANDED_INSTRUCTIONS: Final = ("ADD", "COPY", "ENV", "EXPOSE", "LABEL", "STOPSIGNAL", "USER", "VOLUME", "WORKDIR")
+"""Podman's cache ignores the values of the build arguments in these. See job_helpers/buildx/cache_keys.py."""
+CACHE_KEY_PREFIX: Final = "${_key_"
 _OFFICIAL: Final = f"{HUB}/library/"
 _LOOPBACK: Final = re.compile(r"(localhost|127(\.(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)){3})(:\d+)?/", re.ASCII)
 _IMAGE_ID: Final = re.compile(r"(sha256:)?[0-9a-f]{12,64}")

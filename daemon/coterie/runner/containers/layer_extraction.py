@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, cast
 
+from coterie.runner.containers.image_names import CACHE_KEY_PREFIX, UNEXPANDED_INSTRUCTIONS
 from coterie.runner.containers.store_directories import create_lock_files
 from coterie.sandbox.untrusted_files import open_directory, read_guarded
 
@@ -28,6 +29,7 @@ _NAME: Final = re.compile(r"[0-9A-Za-z]{1,64}")
 _MOUNT: Final = re.compile(r"--mount=(\S*)")
 _REUSABLE_MOUNT: Final = re.compile(r"type=(?:cache|secret|ssh|tmpfs)")
 """Podman 4 reuses the result of a RUN instruction with a bind mount even if the mounted files have changed."""
+_INSTRUCTION: Final = re.compile(r'"/bin/sh -c #\(nop\) +(\w+)([^"]*)')
 _KEPT_KEY: Final = re.compile(r"(?!names)[a-z-]+")
 """Podman ignores the case of keys, so `Names` would be names too."""
 _Record = dict[str, Any]
@@ -105,7 +107,9 @@ class JobStorage:
         if not config:  # a manifest list, or only a name for an image in another store
             return False
         has_reusable_mounts = all(_REUSABLE_MOUNT.search(mount[1]) for mount in _MOUNT.finditer(config))
-        return has_reusable_mounts and not is_secret(json.dumps(_parse(config), ensure_ascii=False))
+        if not has_reusable_mounts or _lacks_cache_key(config):
+            return False
+        return not is_secret(json.dumps(_parse(config), ensure_ascii=False))
 
     def _read_records(self, file: str) -> list[_Record]:
         value = _parse(self._read(file) or "null") or []
@@ -122,6 +126,19 @@ class JobStorage:
         if self._bytes_read > RECORDS_BYTES_MAX:
             raise ValueError("the records of the images are too large")
         return data.decode()
+
+
+def _lacks_cache_key(config: str) -> bool:
+    """Return whether a build with other arguments would reuse the image, because its Dockerfile was not adapted."""
+    declared = set[str]()
+    for match in _INSTRUCTION.finditer(config.replace("\\\\", " ").replace('\\"', " ")):
+        name, text = match[1].upper(), match[2]
+        is_unkeyed = name in UNEXPANDED_INSTRUCTIONS and CACHE_KEY_PREFIX not in text
+        if name == "ARG":
+            declared.update(text.split())
+        elif is_unkeyed and not declared.isdisjoint(re.findall(r"\$\{?(\w+)", text)):
+            return True
+    return False
 
 
 def _parse(text: str) -> object:

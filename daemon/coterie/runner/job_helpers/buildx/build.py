@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,6 +16,7 @@ from uuid import uuid4
 
 from coterie.runner.containers.platforms import NATIVE_PLATFORM
 from coterie.runner.job_helpers import log_line
+from coterie.runner.job_helpers.buildx.cache_keys import add_cache_keys
 from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
 from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
@@ -27,7 +28,7 @@ from coterie.runner.job_helpers.buildx.stages import (
     postpone_volumes,
     resolve_stages,
 )
-from coterie.runner.job_helpers.engine.entry import enter_engine
+from coterie.runner.job_helpers.engine.entry import JOB_ADDRESS, enter_engine
 from coterie_protocols.errors import UserError
 
 DIGEST_KEY: Final = "containerimage.digest"
@@ -144,21 +145,18 @@ def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> 
     content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     has_labels = any(option.startswith("--label=") for option in options.podman_options)
     marks_targets = b"--mount=" in content and podman.query_version() < FIXED_PODMAN
-    content, target = adapt_dockerfile(
-        content,
-        options.target,
-        has_labels=has_labels,
-        has_platform=bool(options.platforms),
-        marks_targets=marks_targets,
-    )
+    content, target = adapt_dockerfile(content, options.target, has_labels=has_labels, marks_targets=marks_targets)
     ignore_file = next(filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore"))), "")
     ignored = Path(ignore_file).read_text(encoding="utf-8-sig", errors="replace") if ignore_file else ""
     instructions = list(remove_empty_sources(parse_instructions(content), context, ignored))
+    build_args = _read_build_args(options)
 
     def prepare(platform: str) -> list[str]:
-        resolved = list(resolve_stages(instructions, _read_build_args(options), platform))
+        resolved = list(resolve_stages(instructions, build_args, platform))
         adapted = postpone_volumes(list(inherit_arguments(complete_mounted_stages(resolved))))
-        (copy := directory / "Dockerfile").write_bytes(format_instructions(adapted))
+        (copy := directory / "Dockerfile").write_bytes(
+            format_instructions(add_cache_keys(adapted, build_args, platform))
+        )
         return [
             *([f"--runtime={install_runtime(directory)}"] if marks_targets else []),
             f"--file={copy}",
@@ -193,7 +191,13 @@ def _read_context(directory: Path, file: str) -> tuple[str, str]:
 
 def _build_platform(podman: _Podman, options: BuildOptions, source: list[str], platform: str, directory: Path) -> str:
     """Build the image for one platform, write its exports, and return its ID."""
-    arguments = ["build", "--format=docker", "--layers", f"--iidfile={directory}/id", *options.podman_options]
+    arguments = [
+        "build",
+        "--format=docker",
+        "--layers",
+        f"--iidfile={directory}/id",
+        *_resolve_gateway(podman, options),
+    ]
     arguments += [*(f"--tag={tag}" for tag in options.tags), *([f"--platform={platform}"] if platform else [])]
     podman.run(*arguments, *source)
     id_ = (directory / "id").read_text(encoding="ascii").strip().removeprefix("sha256:")
@@ -201,6 +205,14 @@ def _build_platform(podman: _Podman, options: BuildOptions, source: list[str], p
         subdirectory = platform.replace("/", "_") if len(options.platforms) > 1 else ""
         _export(podman, Export(export.kind, os.path.join(export.dest, subdirectory).rstrip("/")), id_, options.tags)
     return id_
+
+
+def _resolve_gateway(podman: _Podman, options: BuildOptions) -> Iterator[str]:
+    """Yield Podman's options, with an address for `host-gateway`, which Podman 4.3 rejects in a build."""
+    address = "127.0.0.1" if "--network=host" in options.podman_options else JOB_ADDRESS
+    for option in options.podman_options:
+        host = re.fullmatch(r"(--add-host=.*:)host-gateway", option)
+        yield host[1] + address if host and podman.query_version() < (5,) else option
 
 
 def _export(podman: _Podman, export: Export, id_: str, tags: Sequence[str]) -> None:

@@ -8,9 +8,6 @@ from coterie.runner.job_helpers.buildx.mount_targets import PREFIX
 from coterie.runner.job_helpers.buildx.stages import list_stage_names
 
 _LINK_FLAG: Final = re.compile(rb"^([ \t]*(?:COPY|ADD)(?:[ \t]+--\S+)*?)[ \t]+--link(?:=\w+)?(?=\s)", re.I | re.M)
-_FROM_SCRATCH: Final = re.compile(
-    rb"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*scratch(?:[ \t]+AS[ \t]+\S+)?[ \t\r]*$", re.I | re.M
-)
 _ONBUILD: Final = re.compile(rb"^[ \t]*ONBUILD\s", re.I | re.M)
 MOUNT_TARGET: Final = rb"""--mount=(?!\S*type=ssh)(?:\S*,|["'])?(?:target|dst|destination)="""
 """That of an SSH agent is excluded, because Podman copies it to SSH_AUTH_SOCK."""
@@ -22,17 +19,13 @@ _MOUNT_SPELLINGS: Final = (
 )
 
 
-def adapt_dockerfile(
-    content: bytes, target: str, *, has_labels: bool, has_platform: bool, marks_targets: bool
-) -> tuple[bytes, str]:
+def adapt_dockerfile(content: bytes, target: str, *, has_labels: bool, marks_targets: bool) -> tuple[bytes, str]:
     """Return the Dockerfile to build, and its target stage. For `marks_targets`, see mount_targets.py."""
     content = _LINK_FLAG.sub(rb"\1", content)  # an optimization, which most versions of Podman reject
     content = format_instructions(_adapt_mounts(item, marks_targets) for item in parse_instructions(content))
-    if has_platform:  # Podman 4 tells the cached layers of platforms apart only by their base images and arguments
-        content = _FROM_SCRATCH.sub(rb"\g<0>\nARG TARGETPLATFORM", content)
     names = list_stage_names(parse_instructions(content))
     stage = next((name.decode() for name in names if name.lower() == target.encode().lower()), "")
-    # It also keeps the labels of a cached image, unless the target is the last stage.
+    # Podman 4 keeps the labels of a cached image, unless the target is the last stage.
     if stage and has_labels and not _ONBUILD.search(content):
         return content + f"\nFROM {stage}\n".encode(), ""
     return content, stage or target

@@ -21,8 +21,7 @@ def resolve_stages(
 
     Otherwise, Podman 4.3 skips the instructions of a stage that is selected by an argument's default.
     """
-    values = _describe_platform(b"BUILD", NATIVE_PLATFORM) | _describe_platform(b"TARGET", platform or NATIVE_PLATFORM)
-    values = {name: build_args.get(name, value) for name, value in values.items()}
+    values = {name: build_args.get(name, value) for name, value in describe_platforms(platform).items()}
     names, is_global = dict[bytes, bytes](), True
     for instruction in instructions:
         arguments = instruction.arguments
@@ -36,6 +35,11 @@ def resolve_stages(
             names.update((name.lower(), name) for name in rest[1:])
         flags = _STAGE_REFERENCE.sub(lambda stage: names.get(stage[0].lower(), stage[0]), instruction.flags)
         yield instruction.rewrite(flags, arguments)
+
+
+def describe_platforms(platform: str) -> dict[bytes, bytes]:
+    """Return the predefined arguments, such as TARGETARCH."""
+    return _describe_platform(b"BUILD", NATIVE_PLATFORM) | _describe_platform(b"TARGET", platform or NATIVE_PLATFORM)
 
 
 def _describe_platform(prefix: bytes, platform: str) -> dict[bytes, bytes]:

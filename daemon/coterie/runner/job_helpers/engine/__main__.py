@@ -24,7 +24,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from coterie.runner.job_helpers.engine.api_adapter import ApiAdapter
-from coterie.runner.job_helpers.engine.entry import ENTRY_FILE, describe_entry
+from coterie.runner.job_helpers.engine.entry import ENTRY_FILE, JOB_ADDRESS, describe_entry
 from coterie.runner.job_helpers.engine.health_checks import check_health
 from coterie.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.runner.job_helpers.engine.removal_waits import RemovalWaits
@@ -58,8 +58,6 @@ location = "127.0.0.1"
 insecure = true
 """
 """Docker's defaults."""
-_JOB_ADDRESS: Final = "10.0.2.2"
-"""The address at which slirp4netns lets containers reach the job's localhost."""
 _CONTAINER_HOOK: Final = f"""
 import json, resource, sys
 container = json.load(sys.stdin)
@@ -82,7 +80,7 @@ for mount in container["mounts"]:
         mount["options"] = [part for option in mount.get("options", ()) for part in option.split(";")]
     elif mount["destination"] == "/etc/hosts" and mount["source"].endswith("/userdata/hosts"):
         with open(mount["source"], "r+b") as hosts:
-            address = b"{_JOB_ADDRESS}" if networks else b"127.0.0.1"
+            address = b"{JOB_ADDRESS}" if networks else b"127.0.0.1"
             content = (b"\\n" + hosts.read()).replace(b"\\nhost-gateway\\t", b"\\n%b\\t" % address)[1:]
             hosts.seek(0)
             hosts.write(content)
@@ -127,7 +125,7 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
             "keyring": False,
             "label": False,
             "log_driver": "k8s-file",
-            "host_containers_internal_ip": "" if has_pasta else _JOB_ADDRESS,
+            "host_containers_internal_ip": "" if has_pasta else JOB_ADDRESS,
         },
         "network": {
             "network_backend": "netavark",

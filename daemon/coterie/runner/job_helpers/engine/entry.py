@@ -14,6 +14,8 @@ from coterie.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, CLONE_NEWUSER, enter_namespace
 
 START_S_MAX: Final = 120.0
+JOB_ADDRESS: Final = "10.0.2.2"
+"""The address at which slirp4netns lets containers reach the job's localhost."""
 ENTRY_FILE: Final = f"{ENGINE_RUNTIME_DIR}/entry.json"
 """In the engine's own mount namespace, another file system covers this directory."""
 
