@@ -220,6 +220,27 @@ async def test_privileged_jobs_and_those_that_opt_out_record_no_inputs(machine: 
     assert not done.reuse.inputs
 
 
+@pytest.mark.parametrize(
+    ("steps", "job"),
+    [
+        ("- run: 'true'", """env: ${{ fromJSON('{"COTERIE_REUSE":false}') }}"""),
+        ("- run: echo COTERIE_REUSE=false >> $GITHUB_ENV\n- run: 'true'", ""),
+        ((LOCAL_ACTION % "").replace("[]", "[{run: 'true', shell: sh, env: {COTERIE_REUSE: false}}]"), ""),
+        pytest.param(
+            "- run: 'true'",
+            f"container: {{image: '{IMAGE}', env: {{COTERIE_REUSE: false}}}}",
+            marks=pytest.mark.nightly,
+        ),
+    ],
+    ids=["computed", "exported", "composite", "container"],
+)
+async def test_a_job_can_opt_out_while_it_runs(machine: Machine, steps: str, job: str) -> None:
+    if job.startswith("container"):
+        require_container_engine()
+    await machine.provide(inputs := build(steps, job=job))
+    assert (await machine.explain(inputs.merged())).endswith("it sets COTERIE_REUSE")
+
+
 async def test_a_later_failure_outweighs_a_success(machine: Machine, tmp_path: Path) -> None:
     await machine.provide(inputs := build(f"- run: mkdir {tmp_path}/once", job="continue-on-error: ${{ false }}"))
     await machine.provide(replace(inputs, is_enabled=False), "failure")

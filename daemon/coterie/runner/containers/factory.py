@@ -59,6 +59,7 @@ class ContainerFactory:
         """
         rules, client = self.rules, self.client
         workflow_options = rules.parse_options(spec.options)
+        self.trace.record_env(spec.env)
         self.trace.record_commands((*spec.env.values(), spec.options))
         image = await self.ensure_image(spec)
         ports = spec.ports if self.has_private_network else map(format_port_option, spec.ports)

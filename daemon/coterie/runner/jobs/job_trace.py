@@ -24,6 +24,7 @@ from coterie_protocols.workflow.trigger_filters import get_string_at
 
 ARTIFACTS: Final = "artifacts"
 HEAD_TREE: Final = "tree of the pull request's head"
+OPT_OUT_VARIABLE: Final = "COTERIE_REUSE"
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
 LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
@@ -85,6 +86,10 @@ class JobTrace:
 
     def record_expression(self, expression: Expression) -> None:
         self.paths.update(find_expression_paths(expression))
+
+    def record_env(self, env: Mapping[str, Json]) -> None:
+        """Record evaluated variables, which can opt out in ways that the job's definition does not show."""
+        self.block(find_opt_out(env))
 
     def record_commit(self) -> None:
         """Record that the job can have seen which commit and ref it runs for."""
@@ -171,6 +176,11 @@ class JobTrace:
                 self.block("its machine cannot observe the event file; raise the sysctl fs.inotify.max_user_instances")
             elif was_opened():
                 self.block("it read the event file")
+
+
+def find_opt_out(*envs: Mapping[str, Json]) -> str:
+    """Return an obstacle if one of these environments turns reuse off."""
+    return f"it sets {OPT_OUT_VARIABLE}" if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in envs) else ""
 
 
 def find_own_commit(key: str, templates: Mapping[str, str]) -> str:

@@ -15,6 +15,7 @@ from typing import Final
 from coterie.runner.caches import get_cache_scopes
 from coterie.runner.jobs.contexts import JobConfig, build_base_contexts, build_job_context, build_needs_context
 from coterie.runner.jobs.job_request import JobRequest
+from coterie.runner.jobs.job_trace import find_opt_out
 from coterie.runner.jobs.runner_settings import RunnerSettings, select_added_variables
 from coterie.runner.runs.workflow_instance import WorkflowInstance
 from coterie.sandbox.workspace import Workspace
@@ -27,7 +28,6 @@ from coterie_protocols.workflow.secret_usage import ALL
 from coterie_protocols.workflow.secret_validation import list_token_names
 from coterie_protocols.workflow.token_permissions import Permissions
 
-OPT_OUT_VARIABLE: Final = "COTERIE_REUSE"
 _SCHEDULING_FIELDS: Final = ("name", "if_", "concurrency", "needs", "stage")
 """The fields of a job that its steps cannot see. They often contain the ref."""
 _EXTERNAL_CONTEXTS: Final = ("github", "runner", "inputs", "vars")
@@ -38,8 +38,8 @@ def find_job_obstacle(request: JobRequest, workflow: WorkflowInstance, default: 
     """Return why a job neither provides nor takes a result. `default` has its repository's default permissions."""
     job, config = request.job, request.config
     envs = ({**level.submission.plan.env, **own.env} for level, own in _iter_levels(workflow, job))
-    if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in (*envs, *(step.env for step in job.steps))):
-        return f"it sets {OPT_OUT_VARIABLE}"
+    if obstacle := find_opt_out(*envs, *(step.env for step in job.steps)):
+        return obstacle
     is_given_secret = any(config.masker.reveals_secret(str(value)) for value in config.submission.inputs.values())
     is_protected = config.task.fencing_token is not None
     if is_given_secret or is_protected or is_privileged(workflow, job, default):

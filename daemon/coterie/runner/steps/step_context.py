@@ -85,6 +85,7 @@ class StepContext:
         """
         self.step_env = self.render_all(templates)
         self.env.update(self.step_env)
+        self.job.config.trace.record_env(self.env)
 
     def build_functions(self) -> dict[str, Function]:
         """Return the expression functions.
