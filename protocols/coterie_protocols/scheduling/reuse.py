@@ -88,7 +88,9 @@ def find_run_obstacle(op: Submit, provenance: Provenance) -> str:
         return f"the event {op.event} always runs its jobs"
     if op.placement != "job" or op.guarantee == "at-most-once":
         return "its run is placed as a whole, or is at-most-once"
-    return "" if provenance.tree else "a member with an older release started its run"
+    if provenance.tree:
+        return ""
+    return "a member with an older release started its run" if op.source else "its run has no source tree"
 
 
 def find_trigger_obstacle(op: Submit) -> str:
@@ -112,6 +114,8 @@ def decide(demand: Demand, candidates: Iterable[Candidate], known: Mapping[str, 
         differing = differing or [name for name, digest in inputs.items() if current.get(name, digest) != digest]
         if obstacle or differing:
             note = note or f"run {run} has the same tree, but {obstacle or _describe_difference(differing)}"
+            if obstacle and candidate.record.obstacle:  # its inputs may be the same, and it contradicts older results
+                break
         elif unknown := [name for name in inputs if name not in current]:
             return Verdict(unknown=tuple([name for name in unknown if name.startswith(CONTEXT_PREFIX)] or unknown))
         else:

@@ -30,6 +30,7 @@ from coterie_protocols.clock.ops import Cache, Done
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.reruns import to_task_result
+from coterie_protocols.scheduling.reuse import find_run_obstacle
 from coterie_protocols.workflow.cache_scopes import format_cache_scope
 from coterie_protocols.workflow.privileged_jobs import find_artifact_reader, list_privileged_jobs
 from support.container_engine import IMAGE, require_container_engine
@@ -245,6 +246,19 @@ async def test_a_later_failure_outweighs_a_success(machine: Machine, tmp_path: P
     await machine.provide(inputs := build(f"- run: mkdir {tmp_path}/once", job="continue-on-error: ${{ false }}"))
     await machine.provide(replace(inputs, is_enabled=False), "failure")
     assert "the same job failed" in await machine.explain(inputs.merged())
+
+
+async def test_a_later_tolerated_failure_outweighs_a_success(machine: Machine, tmp_path: Path) -> None:
+    await machine.provide(inputs := build(f"- run: mkdir {tmp_path}/once\n  continue-on-error: true"))
+    await machine.provide(replace(inputs, is_enabled=False))
+    assert "tolerated the failure" in await machine.explain(inputs.merged())
+
+
+@pytest.mark.parametrize(("source", "reason"), [(None, "no source tree"), (CLAIM, "older release")])
+def test_why_a_run_has_no_tree(source: object, reason: str) -> None:
+    op: Any = SimpleNamespace(source=source, facts=None, event="push", placement="job", guarantee="")
+    provenance: Any = SimpleNamespace(is_fork=False, is_fetched=True, is_shadow=False, tree="")
+    assert reason in find_run_obstacle(op, provenance)
 
 
 async def test_without_the_option_a_job_runs_and_names_its_twin(machine: Machine) -> None:
