@@ -1,10 +1,10 @@
 """Finds the earlier results that a task could reuse, and describes the decisions that members have recorded."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -12,7 +12,7 @@ from coterie.formats.humanize import format_names
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.reuse import Probe
 from coterie_protocols.clock.op_limits import find_op_error
-from coterie_protocols.clock.ops import Submit
+from coterie_protocols.clock.ops import Done, Submit
 from coterie_protocols.clock.placement import PREFERRED_MAX
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.reuse import ReuseRecord
@@ -33,6 +33,13 @@ RUNS_COMPARED_MAX: Final = 16
 PROBE_S_MAX: Final = 30.0
 
 
+class _Result(NamedTuple):
+    run: Run
+    provenance: Provenance
+    done: Done
+    author: PeerId
+
+
 @dataclass(frozen=True, slots=True)
 class ResultFinder:
     """Looks up earlier results for the tasks that this machine has claimed."""
@@ -50,9 +57,10 @@ class ResultFinder:
             return None
         obstacle = self._find_run_obstacle(run, provenance)
         refusal = obstacle or reuse.find_trigger_obstacle(run.submission.op) or self._find_older_members(run)
-        candidates = () if refusal else tuple(self._iter_candidates(run, task.task, provenance))
-        if candidates:
-            candidates += tuple(self._iter_untraced_failures(run, task.task, provenance))
+        earlier = [] if refusal else list(self._iter_results(run, task.task, provenance, provenance.tree))
+        if candidates := tuple(self._iter_candidates(run, provenance, earlier)):
+            earlier += self._iter_results(run, task.task, provenance, "")  # a scheduled run does not record its tree
+            candidates += tuple(_iter_untraced_failures(earlier))
         is_enabled = bool(repository.reuse_results)
         permissions = repository.default_permissions
         is_tainted = partial(self.replica.runs.is_tainted, run)
@@ -71,35 +79,26 @@ class ResultFinder:
             return f"{format_names(sorted(map(self.replica.members.get_name, older)))} must be upgraded to 0.4.0 first"
         return "its run follows the rules of an older release" if run.sequence is None else ""
 
-    def _iter_candidates(self, run: Run, task: str, own: Provenance) -> Iterator[Candidate]:
-        runs, origin = self.replica.runs, run.origin
-        assert origin is not None, "only submitted runs have tasks"
-        for other in _iter_runs_of_tree(runs, own.tree, origin.file, run):
+    def _iter_results(self, run: Run, task: str, own: Provenance, tree: str) -> Iterator[_Result]:
+        """Yield the task's results in the other runs of its repository and workflow for a tree."""
+        runs = self.replica.runs
+        assert run.origin is not None, "only submitted runs have tasks"
+        for other in _iter_runs_of_tree(runs, tree, run.origin.file, run):
             provenance = self.replica.coterie.repositories.get_provenance(other)
             done = runs.get_task(other, task).done if task in other.specs else None
-            if not (provenance and other.origin and done and done.op.reuse and done.op.reuse.inputs):
-                continue
-            if provenance.repository_id == own.repository_id and not self._find_run_obstacle(other, provenance):
-                is_same_ref = (other.origin.ref, provenance.pull_request) == (origin.ref, own.pull_request)
-                obstacle = self.find_finality_obstacle(other) or self.find_machine_obstacle(
-                    done.header.author, run, task
-                )
-                results = runs.get_results(other) if not is_same_ref and (done.op.outputs or done.op.artifacts) else ()
-                receivers = tuple(result.op for result in results if other.specs[result.op.task].needs)
-                yield Candidate(other.id, done.op, done.op.reuse, is_same_ref, obstacle, receivers)
+            if provenance and done and provenance.repository_id == own.repository_id:
+                yield _Result(other, provenance, done.op, done.header.author)
 
-    def _iter_untraced_failures(self, run: Run, task: str, own: Provenance) -> Iterator[Candidate]:
-        """Yield the failures that may have had the same inputs. A scheduled run records not even its tree."""
+    def _iter_candidates(self, run: Run, own: Provenance, earlier: Iterable[_Result]) -> Iterator[Candidate]:
         runs, origin = self.replica.runs, run.origin
         assert origin is not None, "only submitted runs have tasks"
-        for other in (other for tree in (own.tree, "") for other in _iter_runs_of_tree(runs, tree, origin.file, run)):
-            provenance = self.replica.coterie.repositories.get_provenance(other)
-            done = runs.get_task(other, task).done if task in other.specs else None
-            if not (provenance and done) or (done.op.reuse and done.op.reuse.inputs):
-                continue
-            is_own_code = provenance.repository_id == own.repository_id and not provenance.is_fork
-            if is_own_code and provenance.is_fetched and is_failed_job(done.op.status, done.op.reason):
-                yield Candidate(other.id, done.op, ReuseRecord("ran", obstacle=reuse.FAILED), is_same_ref=False)
+        for other, provenance, done, author in earlier:
+            if other.origin and done.reuse and done.reuse.inputs and not self._find_run_obstacle(other, provenance):
+                is_same_ref = (other.origin.ref, provenance.pull_request) == (origin.ref, own.pull_request)
+                obstacle = self.find_finality_obstacle(other) or self.find_machine_obstacle(author, run, done.task)
+                results = runs.get_results(other) if not is_same_ref and (done.outputs or done.artifacts) else ()
+                receivers = tuple(result.op for result in results if other.specs[result.op.task].needs)
+                yield Candidate(other.id, done, done.reuse, is_same_ref, obstacle, receivers)
 
     def find_finality_obstacle(self, run: Run) -> str:
         return "" if self.replica.finality.get_state(run) == "final" else "its result is not final"
@@ -157,6 +156,14 @@ class TaskLookup:
         except UserError as error:
             return Verdict(note=f"the files of run {done.run[:RUN_CHARS_SHOWN]} are gone: {error.message}")
         return verdict
+
+
+def _iter_untraced_failures(earlier: Iterable[_Result]) -> Iterator[Candidate]:
+    """Yield the failures that recorded no inputs, and so may have had the same ones."""
+    for run, provenance, done, _ in earlier:
+        is_own_code = provenance.is_fetched and not provenance.is_fork
+        if is_own_code and is_failed_job(done.status, done.reason) and not (done.reuse and done.reuse.inputs):
+            yield Candidate(run.id, done, ReuseRecord("ran", obstacle=reuse.FAILED), is_same_ref=False)
 
 
 def _iter_runs_of_tree(runs: RunQueries, tree: str, file: tuple[str, str], own: Run | None = None) -> Iterator[Run]:
