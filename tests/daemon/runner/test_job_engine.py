@@ -58,6 +58,7 @@ jobs:
           database=$(docker compose ps --quiet db)
           curl --fail --silent --output /dev/null localhost:5432/true
           test $(docker compose -f compose.yml port db 80),$(docker-compose port db 80) = 0.0.0.0:5432,0.0.0.0:5432
+          docker compose ps --format json | grep '"URL":"0.0.0.0"'
           docker run --rm --volume "$PWD:/out" --user 65534:65534 app cp /out/ci.yml /out/copy
           docker run --rm --name again app sh -c 'exit 7' || echo "docker exited with $?."
           docker run --rm --name again app true

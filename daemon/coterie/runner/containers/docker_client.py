@@ -38,23 +38,30 @@ COMPOSE_VALUE_OPTIONS: Final = (
     *("--ansi", "--parallel", "--progress"),
 )
 """The options before Compose's command that take a value."""
-_PRINT_PORTS: Final = r"""
+_EDIT_PORTS: Final = r"""
 if [ -z "$COTERIE_RAW_PORTS" ]; then
     ports=$(COTERIE_RAW_PORTS=1 "$0" "$@") || exit
-    [ -z "$ports" ] || printf '%s\n' "$ports" | sed -E 's/(^| )(invalid IP)?:([1-9])/\10.0.0.0:\3/'
+    [ -z "$ports" ] || printf '%%s\n' "$ports" | sed -E '%s'
     exit
 fi
 """
 """Runs the script again, and fills in the address that Podman 4.3 omits for a port that is published on all."""
+_PRINT_PORTS: Final = _EDIT_PORTS % r"s/(^| )(invalid IP)?:([1-9])/\10.0.0.0:\3/"
+_PRINT_SERVICES: Final = _EDIT_PORTS % r's/"URL":""(,"TargetPort":[0-9]+,"PublishedPort":[1-9])/"URL":"0.0.0.0"\1/g'
 _COMPOSE_SCRIPT: Final = f"""
 export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false
 previous=
 for word; do
     case $previous in {" | ".join(COMPOSE_VALUE_OPTIONS)}) previous=; continue ;; esac
-    case $word in compose | -*) previous=$word ;; port) {_PRINT_PORTS} break ;; *) break ;; esac
+    case $word in
+        compose | -*) previous=$word ;;
+        port) {_PRINT_PORTS} break ;;
+        ps) {_PRINT_SERVICES} break ;;
+        *) break ;;
+    esac
 done
 """
-"""Keeps Compose from connecting to BuildKit itself, and corrects `docker compose port`."""
+"""Keeps Compose from connecting to BuildKit itself, and corrects `docker compose port` and `ps --format json`."""
 _BUILDX_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.buildx")
 _FIND_ORIGINAL: Final = """
 original=$(set -f; IFS=:; for directory in $PATH; do
