@@ -140,6 +140,17 @@ async def test_cached_action_is_used_when_the_fetch_fails(hub: Path, tmp_path: P
         await download_action_file(sources, tmp_path / "b", "me/hello@v1")
 
 
+async def test_a_deleted_ref_is_not_taken_from_the_cache(hub: Path, tmp_path: Path) -> None:
+    sources, action = ActionSources(url=hub.as_uri(), cache=tmp_path / "cache"), parse_action("me/hello@withdrawn")
+    git(hub / "me/hello", "tag", "withdrawn")
+    await sources.find_commit(action)
+    git(hub / "me/hello", "tag", "--delete", "withdrawn")
+    with pytest.raises(ActionNotFound, match="unable to find version"):
+        await sources.find_commit(action)
+    with pytest.raises(ActionNotFound):
+        await replace(sources, url=(tmp_path / "offline").as_uri()).find_commit(action)
+
+
 async def test_concurrent_and_cancelled_fetches_leave_no_temporary_files(hub: Path, tmp_path: Path) -> None:
     sources = ActionSources(url=hub.as_uri(), cache=tmp_path / "cache")
     async with trio.open_nursery() as nursery:

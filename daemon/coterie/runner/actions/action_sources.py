@@ -89,6 +89,10 @@ class ActionUnreachable(ActionNotFound):
     """The action may exist, but its server is unreachable."""
 
 
+class _MissingRef(GitFailed):
+    """The server has answered, and has no such tag or branch."""
+
+
 class _AccessDenied(ActionNotFound):
     """The action's repository is private or does not exist."""
 
@@ -273,6 +277,8 @@ class ActionSources:
                 if not is_public and not has_credentials:
                     _write_atomically(marker, plain_url)
         except GitFailed as error:
+            if isinstance(error, _MissingRef):  # a withdrawn version must not return during an outage either
+                ref_file.unlink(missing_ok=True)
             commit = pinned or (ref_file.read_text().strip() if ref_file.exists() else "")
             if is_denied := _ACCESS_DENIED.search(str(error)):
                 marker.unlink(missing_ok=True)
@@ -382,7 +388,7 @@ async def _resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[s
             f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is not a tag or branch. "
             "Shortened commit SHAs are not supported; please use the full commit SHA instead."
         )
-    raise GitFailed(f"unable to find version `{action.ref}`")
+    raise _MissingRef(f"unable to find version `{action.ref}`")
 
 
 async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_dir: Path) -> _Commit | None:
