@@ -112,7 +112,9 @@ def create_origin(git: Git, commit: str, refs: Mapping[str, str], shallow: Itera
 def write_files(git: Git, files: str) -> None:
     """Write the tree `files` to the working directory. Differences from HEAD appear as uncommitted changes."""
     git.run("read-tree", "--reset", "-u", files)
-    git.run("read-tree", "-m", "HEAD")  # unlike `reset`, this does not rescan the files
+    written, committed = git.run("rev-parse", f"{files}^{{tree}}", "HEAD^{tree}").split()
+    if written != committed:  # to write the index again, git reads the files of the last second
+        git.run("read-tree", "-m", "HEAD")  # unlike `reset`, this does not rescan the others
 
 
 def check_out_submodules(git: Git, refs: Mapping[str, str], shallow: Iterable[str], depth: int, mode: str) -> list[str]:

@@ -50,9 +50,9 @@ class ReportSearch:
         self._problems: list[str] = []
 
     @asynccontextmanager
-    async def watch_action(self, uses: str) -> AsyncGenerator[None]:
+    async def watch_action(self, uses: str | None) -> AsyncGenerator[None]:
         """Ignore the files that change within the block, if the action `uses` brings files from elsewhere."""
-        if not _IMPORTING_ACTION.fullmatch(uses):
+        if not uses or not _IMPORTING_ACTION.fullmatch(uses):
             yield
             return
         started_ns = time.time_ns()

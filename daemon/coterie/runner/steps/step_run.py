@@ -236,7 +236,7 @@ async def _execute(step: StepContext) -> None:
 async def _run_action(step: StepContext, action: ResolvedAction) -> None:
     from coterie.runner.actions.action_step import run_action  # lazy: script-only jobs do not need it
 
-    async with step.job.reports.watch_action(step.use.step.uses or ""):
+    async with step.job.reports.watch_action(step.use.step.uses if step.stage == "main" else None):
         await run_action(step, action, partial(run_step, debugger=step.debugger))
 
 
