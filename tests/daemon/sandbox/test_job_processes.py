@@ -36,7 +36,7 @@ def sh(script: str, directory: Path, **env: str) -> JobCommand:
 
 
 async def test_no_command_runs_before_the_token_files_are_hidden(tmp_path: Path) -> None:
-    confinement = Confinement("landlock", str(tmp_path), awaits_token_files=True)
+    confinement = Confinement("landlock", str(tmp_path), awaits_paths=True)
     async with job_processes(Supervisors("t-hide"), SHORT_GRACE, confinement) as processes:
         with pytest.raises(NotConfined, match="files to hide"):
             await processes.run(sh("touch ran", tmp_path), print)

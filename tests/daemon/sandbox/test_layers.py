@@ -57,7 +57,8 @@ def test_root_changes_only_its_own_copy_of_a_device(tmp_path: Path) -> None:
 import os
 from coterie.sandbox.processes.namespaces import enter_sandbox
 own, layers = "{tmp_path}/own", "{tmp_path}/layers"
-enter_sandbox(own, own + "/tmp", [], [], network=False, extra_devices=("/dev/it",), layers_dir=layers)
+paths = (), (), ("/dev/it",), ()
+enter_sandbox(own, own + "/tmp", [], [], network=False, read_paths=lambda: paths, layers_dir=layers)
 os.chmod("/dev/it", 0o666)
 print("changed", flush=True)
 """

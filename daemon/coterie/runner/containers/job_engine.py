@@ -110,7 +110,7 @@ class JobEngineConfig:
         return os.path.lexists(self.storage)
 
     def listen(self) -> socket.socket:
-        """Create the engine's directories and return its socket. Call this before the sandbox starts."""
+        """Create the engine's directories and return its socket. Call this before the sandbox is complete."""
         self.client_dir.mkdir(mode=0o700)
         self.state_dir.mkdir()
         listener = socket.socket(socket.AF_UNIX)

@@ -1,4 +1,4 @@
-"""Prepares a job's own container engine and its Docker client before its sandbox starts, and saves its layers after."""
+"""Prepares a job's own container engine and its Docker client before its steps start, and saves its layers after."""
 
 import os
 import socket
@@ -6,8 +6,6 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-
-import trio
 
 from coterie.runner.built_in import has_remote_builder
 from coterie.runner.containers.docker_client import DockerClient, find_client, find_daemon_variables
@@ -84,16 +82,12 @@ class ImageAccess:
 
 
 @asynccontextmanager
-async def prepare_engine(
-    job: PlannedJob, confinement: Confinement, search_path: str, images: ImageAccess
-) -> AsyncGenerator[EngineSetup]:
+async def prepare_engine(job: PlannedJob, setup: EngineSetup, images: ImageAccess) -> AsyncGenerator[EngineSetup]:
     """Create the engine's socket and directories, and remove them on exit. Raise DiskFailed on disk errors."""
-    # In a thread, because the PATH may have an unresponsive file system.
-    setup = await trio.to_thread.run_sync(_find_programs, job, confinement, search_path)
     if not setup.podman:
         yield setup
         return
-    job_dir, image_dir = Path(confinement.job_dir), images.directory.resolve()
+    job_dir, image_dir = Path(setup.confinement.job_dir), images.directory.resolve()
     temporary_dir, layers = job_dir.with_suffix(".images"), SavedLayers(image_dir)
     async with open_job_stores(image_dir, images.scopes, temporary_dir, saves=images.saves) as stores:
         with ExitStack() as stack:
@@ -113,7 +107,8 @@ async def prepare_engine(
         await clean_stores(image_dir, lambda message: images.write(f"##[warning]{message}"))
 
 
-def _find_programs(job: PlannedJob, confinement: Confinement, search_path: str) -> EngineSetup:
+def find_engine_setup(job: PlannedJob, confinement: Confinement, search_path: str) -> EngineSetup:
+    """Find the programs for `prepare_engine`. This call blocks, because the PATH may have a slow file system."""
     uses_client = job.container is None  # a container has its own programs
     try:
         podman = find_job_engine(confinement, search_path)

@@ -14,7 +14,7 @@ from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.containers.engines import EngineProvider
 from coterie.runner.containers.job_containers import ContainerJobConfig, job_containers
 from coterie.runner.files.exchange import ExchangeDirectory
-from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
+from coterie.runner.jobs.engine_setup import EngineSetup, ImageAccess, find_engine_setup, prepare_engine
 from coterie.runner.jobs.environment import (
     link_toolchains,
     prepare_container_environment,
@@ -116,27 +116,29 @@ class JobLauncher:
         confinement = replace(
             isolation.build_job_confinement(workspace, settings.job_limits, network=online),
             devices=gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics),
-            awaits_token_files=isolation.level != "host",
+            awaits_paths=isolation.level != "host",
         )
         images = ImageAccess(self.image_dir, authority, request.cache_access, masker, log.handle_line, trace)
         async with AsyncExitStack() as stack:
             exchange = stack.enter_context(ExchangeDirectory(workspace.files))
-            search_path = request.config.base_env.get("PATH", "")
-            engine = await stack.enter_async_context(prepare_engine(request.job, confinement, search_path, images))
-            actions.has_own_engine = engine.is_builder
+            engine_stack = await stack.enter_async_context(AsyncExitStack())  # its files outlive the job's processes
             processes = await stack.enter_async_context(
-                job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch)
+                job_processes(self.supervisors, settings.grace, confinement, request.kill_switch)
             )
-            # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before `hide_files`.
+            # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before it has all paths.
             env, container_env = self._prepare_environments(request, isolation, gpus, log.handle_line)
+            engine = await trio.to_thread.run_sync(self._search_machine, request, confinement)
+            engine = await engine_stack.enter_async_context(prepare_engine(request.job, engine, images))
+            actions.has_own_engine, token_files = engine.is_builder, engine.confinement.token_files
+            isolation = replace(isolation, confinement=replace(isolation.confinement, token_files=token_files))
             engine.install_client(workspace)
             installations = link_tool_caches(workspace, settings.isolation.tool_caches)
             link_repository_name(workspace, request.config.submission.git.repository)
             log.handle_line(f"Network: {confinement.network_description}")
-            if confinement.awaits_token_files:
-                isolation = await self._hide_token_files(isolation, processes)
+            if confinement.awaits_paths:
+                await processes.send_paths(engine.confinement)
                 if not confinement.overlay_dirs:
-                    env = {**env, **link_toolchains(workspace, isolation.confinement.token_files)}
+                    env = {**env, **link_toolchains(workspace, token_files)}
             # The clients of the machine's engine are subject to the job's disk quota, but are otherwise trusted.
             client_confinement = Confinement(
                 job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)
@@ -153,7 +155,7 @@ class JobLauncher:
                 gpus=gpus,
                 variables=container_env,
                 tools=installations,
-                token_files=isolation.confinement.token_files,
+                token_files=token_files,
                 is_strict=is_strict,
                 # A job without a sandbox can read the logins itself.
                 uses_machine_logins=authority.is_trusted
@@ -236,12 +238,12 @@ class JobLauncher:
             env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
         return env, {**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)}
 
-    async def _hide_token_files(self, isolation: Isolation, processes: JobProcesses) -> Isolation:
-        """Complete a job's sandbox, and return its isolation with the files that it hides."""
-        confinement, search_path = isolation.confinement, self.env.get("PATH", "")
-        files = await trio.to_thread.run_sync(find_token_files, self.settings.isolation, confinement, search_path)
-        await processes.hide_files(files)
-        return replace(isolation, confinement=replace(confinement, token_files=(*confinement.token_files, *files)))
+    def _search_machine(self, request: JobRequest, confinement: Confinement) -> EngineSetup:
+        """Find the files to hide from a job, and its container programs. This call blocks."""
+        if confinement.awaits_paths:
+            files = find_token_files(self.settings.isolation, confinement, self.env.get("PATH", ""))
+            confinement = replace(confinement, token_files=(*confinement.token_files, *files))
+        return find_engine_setup(request.job, confinement, request.config.base_env.get("PATH", ""))
 
     @asynccontextmanager
     async def _grant_token(

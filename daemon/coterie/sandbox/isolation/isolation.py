@@ -126,8 +126,8 @@ class Confinement:
     slirp_program: str | None = None
     devices: tuple[str, ...] = ()
     token_files: tuple[str, ...] = ()
-    awaits_token_files: bool = False
-    """Whether more follow through `JobProcesses.hide_files`, so that the search overlaps with the sandbox's set-up."""
+    awaits_paths: bool = False
+    """Whether `JobProcesses.send_paths` completes the sandbox, so that the search for paths overlaps with set-up."""
     account: str = ""
     is_strict: bool = False
     firewall_program: str | None = None

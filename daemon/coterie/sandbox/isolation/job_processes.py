@@ -130,9 +130,9 @@ class JobProcesses:
         self._kill_switch = kill_switch
         self.orphans_killed = 0
 
-    async def hide_files(self, files: tuple[str, ...]) -> None:
-        """Complete a sandbox that `awaits_token_files`."""
-        await send_arguments(self._supervisor, "hide", files)
+    async def send_paths(self, final: Confinement) -> None:
+        """Complete a sandbox that `awaits_paths`."""
+        await send_arguments(self._supervisor, "paths", (final.shown, final.aliases, final.devices, final.token_files))
 
     async def run(self, command: JobCommand, listener: CommandOutput) -> Exit:
         """Run a command to completion, passing each line of its interleaved stdout and stderr to `listener`.

@@ -8,7 +8,7 @@ Descriptor 3 is a SOCK_SEQPACKET socket connected to the runner. Requests are ma
 - ("kill", id): kill an unresponsive supervisor.
 
 A supervisor then waits for its job. Its first request must be ("confine",), with a file that has the other arguments of
-`confine`. If those say so, the second must be ("hide",), with a file that lists more token files.
+`confine`. If those say so, the second must be ("paths",), with a file that has the final SandboxPaths.
 
 There are no replies. A supervisor that cannot confine itself sends ("failed", UNKNOWN, text) and exits.
 
@@ -29,7 +29,7 @@ import time
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.limits import LimitEnforcer
 from coterie.sandbox.processes.masking import list_private_paths
-from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
+from coterie.sandbox.processes.namespaces import SandboxPaths, enter_network, enter_sandbox
 from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.process_table import (
@@ -224,7 +224,7 @@ def confine(
     network: bool,
     devices: tuple[str, ...],
     token_files: tuple[str, ...],
-    awaits_token_files: bool,
+    awaits_paths: bool,
     account: str,
     is_strict: bool,
     limits: tuple[float, int, int, int, int],
@@ -244,9 +244,11 @@ def confine(
     layers: list[int] = []
     private = list_private_paths(skeleton_dir) if is_strict else ()
 
-    def list_masked() -> tuple[str, ...]:
-        awaited: tuple[str, ...] = marshal.loads(_receive_arguments(runner, "hide")) if awaits_token_files else ()
-        return (*token_files, *private, *awaited)
+    def read_paths() -> SandboxPaths:
+        paths: SandboxPaths = tuple(shown), aliases, devices, token_files
+        if awaits_paths:
+            paths = marshal.loads(_receive_arguments(runner, "paths"))
+        return *paths[:3], (*paths[3], *private)
 
     match level:
         case "bwrap":
@@ -261,9 +263,7 @@ def confine(
                 overlay_dirs,
                 skeleton_dir,
                 subordinate,
-                aliases,
-                devices,
-                list_masked,
+                read_paths=read_paths,
                 allows_setuid=not is_strict,
                 account=account,
                 layers_dir=layers_dir,
@@ -273,7 +273,8 @@ def confine(
             pin_proc()
         case "landlock":
             isolate_shared_memory(memory)
-            apply_landlock([job_dir, *devices], shown, hidden, list_masked())
+            readable, _, nodes, masked = read_paths()
+            apply_landlock([job_dir, *nodes], list(readable), hidden, masked)
         case "host":
             pass
         case _:

@@ -72,6 +72,11 @@ _HOME_DIR, _SPARE_DISK_DIR = "/home", "/mnt"
 _SPARE_DISK_ENTRIES_MAX = 256
 """Each entry needs a mount, so a larger directory stays read-only."""
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
+SandboxPaths = tuple[tuple[str, ...], tuple[tuple[str, str], ...], tuple[str, ...], tuple[str, ...]]
+"""The shown paths, pairs of a directory and another path to mount it on, nonstandard devices, and masked paths.
+
+Masked files are missing, empty or redacted. Masked directories are writable, and empty except for shown paths.
+"""
 
 
 def build_shm_options(memory: int) -> str:
@@ -112,11 +117,9 @@ def enter_sandbox(
     overlay_dirs: tuple[str, ...] = (),
     skeleton_dir: str = "",
     subordinate: SubordinateIds = (),
-    aliases: tuple[tuple[str, str], ...] = (),
-    extra_devices: tuple[str, ...] = (),
-    list_masked: Callable[[], tuple[str, ...]] = tuple,
     allows_setuid: bool = False,
     *,
+    read_paths: Callable[[], SandboxPaths] = lambda: ((), (), (), ()),
     layers_dir: str,
     account: str = "",
     shifted_root: ShiftedRoot | None = None,
@@ -131,10 +134,7 @@ def enter_sandbox(
     `overlay_dirs` are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`.
     `subordinate` IDs become the job's users, in the `shifted_root` that `enter_network` returned. With them,
     `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
-    `aliases` pairs directories with additional paths to mount them on.
-    `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `list_masked` is called as
-    late as possible. Its files are missing, empty or redacted, and its directories are writable, and empty except for
-    the `shown` paths inside them.
+    `read_paths` is called as late as possible, and can add read-only paths to `shown`.
 
     Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
     the caller can measure them. `account` is the line of /etc/passwd for the job's user.
@@ -148,7 +148,6 @@ def enter_sandbox(
     if shifted_root:
         shifted_root.shift_files()
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
-    devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     os.makedirs(layers_dir, 0o700, exist_ok=True)
     make_read_only(layers := clone_tree(layers_dir))
     home = [_HOME_DIR] if _HOME_DIR in hidden else []
@@ -158,11 +157,10 @@ def enter_sandbox(
         tmp,
         shown,
         hidden,
-        devices,
-        aliases,
+        read_paths,
         (overlay_dirs, skeleton_dir, layers_dir),
         build_shm_options(memory),
-        lambda: Masks([path for path in (*list_masked(), *home) if path not in hidden], f"{layers_dir}/masks", account),
+        lambda masked: Masks([path for path in (*masked, *home) if path not in hidden], f"{layers_dir}/masks", account),
         **features,
     )
     if private_network:
@@ -189,11 +187,10 @@ def _build_mounts(
     tmp: str,
     shown: list[str],
     hidden: list[str],
-    devices: list[str],
-    aliases: tuple[tuple[str, str], ...],
+    read_paths: Callable[[], SandboxPaths],
     overlay_config: tuple[tuple[str, ...], str, str],
     shared_memory: str,
-    create_masks: Callable[[], Masks],
+    create_masks: Callable[[tuple[str, ...]], Masks],
     has_gateway: bool,
     has_users: bool,
 ) -> None:
@@ -216,6 +213,8 @@ def _build_mounts(
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
     spare_disk = create_empty_tree(f"{layers_dir}/mnt")
+    more_shown, aliases, extra_devices, masked = read_paths()
+    shown, devices = [*shown, *more_shown], [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     # Root copies devices. An unused clone would be expensive, because closing it waits for an RCU grace period.
     originals = {path: os.open(path, os.O_PATH) for path in devices if os.geteuid() == 0 and _is_device(path)}
     mounted = sorted({job_dir, *shown, *devices})
@@ -227,7 +226,7 @@ def _build_mounts(
     # A device on a read-only mount can still be written to, but its owner and permissions cannot be changed.
     for path in (trees.keys() & {*shown, *devices}) - overlays.keys():
         make_read_only(trees[path])
-    masks = create_masks()
+    masks = create_masks(masked)
     for path, overlay in overlays.items():
         masks.delete_from_overlay(overlay, path)
     make_read_only("/")

@@ -15,17 +15,17 @@ _NODEV = 4
 _MOUNTINFO = "/proc/self/mountinfo"
 
 
-def create_overlay(path: str, scratch_dir: str, skeleton_dir: str = "") -> int:
-    """Return a descriptor for a writable overlay to mount on `path`. Changes are stored in `scratch_dir`.
+def create_overlay(path: str, scratch_prefix: str, skeleton_dir: str = "") -> int:
+    """Return a descriptor for a writable overlay to mount on `path`. Changes are stored at `scratch_prefix`.
 
     If `skeleton_dir` contains a copy of `path`, that copy is layered over `path`. The current user owns the copy, so
-    the overlay is writable even if another user owns `path`. Raise OSError on failure, for example if `scratch_dir` is
+    the overlay is writable even if another user owns `path`. Raise OSError on failure, for example if that storage is
     itself on an overlay file system.
     """
     lower_dirs = [path] if not skeleton_dir or not os.path.isdir(skeleton_dir + path) else [skeleton_dir + path, path]
     options = {"lowerdir": ":".join(lower_dir.replace("\\", "\\\\").replace(":", "\\:") for lower_dir in lower_dirs)}
     for option, name in (("upperdir", "changes"), ("workdir", "work")):
-        os.makedirs(directory := os.path.join(scratch_dir, name))
+        os.mkdir(directory := f"{scratch_prefix}-{name}")
         options[option] = directory
     status = os.stat(path)
     os.chmod(options["upperdir"], status.st_mode)  # the overlay's root takes its mode and owner from upperdir

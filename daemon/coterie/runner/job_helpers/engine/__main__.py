@@ -175,7 +175,7 @@ def _select_driver(storage: str) -> str:
     with TemporaryDirectory(dir=os.path.dirname(storage)) as directory:
         os.mkdir(lower := f"{directory}/lower")
         try:
-            os.close(create_overlay(lower, directory))
+            os.close(create_overlay(lower, f"{directory}/probe"))
         except OSError:
             return "vfs"
     return "overlay"
