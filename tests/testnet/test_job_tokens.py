@@ -95,6 +95,47 @@ def test_a_job_pushes_to_a_bare_repository_on_another_member(tmp_path):
         assert len(list_runs(one)) == 2, "the job's push started no run"
 
 
+CALLS = {
+    FILE: """
+on: push
+jobs:
+  call:
+    uses: ./.github/workflows/middle.yml
+    secrets: {first: "${{ secrets.GITHUB_TOKEN }}", second: "Bearer ${{ secrets.UNSET || github.token }}"}
+""",
+    ".github/workflows/middle.yml": """
+on: {workflow_call: {secrets: {first: {required: true}, second: {required: true}}}}
+jobs:
+  explicit:
+    uses: ./.github/workflows/inner.yml
+    secrets: {first: "${{ github.token }}", second: "${{ secrets.second }}"}
+  inherited: {uses: ./.github/workflows/inner.yml, secrets: inherit}
+""",
+    ".github/workflows/inner.yml": """
+on: {workflow_call: {secrets: {first: {required: true}, second: {required: true}}}}
+jobs:
+  work:
+    runs-on: ubuntu-latest
+    steps:
+      - run: test -n "$TOKEN" && test "${{ secrets.first }},${{ secrets.second }}" = "$TOKEN,Bearer $TOKEN"
+        env: {TOKEN: "${{ github.token }}"}
+""",
+}
+
+
+def test_a_call_passes_the_token_as_a_secret(tmp_path, monkeypatch):
+    work = WorkTree.create(tmp_path / "work")
+    work.commit({"README": ""})
+    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
+    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
+    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
+        add_repository(one, tmp_path / "app.git")
+        push_and_succeed(one, work, CALLS)
+        monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path / "local"))
+        local = one.run_command("run", work.directory / FILE, "--secret", "GITHUB_TOKEN=supplied")
+        assert local.code == 0, local.stdout + local.stderr
+
+
 def test_a_job_without_permissions_pushes_only_if_the_repository_allows_it(tmp_path):
     work = WorkTree.create(tmp_path / "work")
     work.commit({"README": ""})

@@ -3,10 +3,11 @@
 Source: docs.github.com, "Contexts reference" and "Variables reference"; actions/runner, GitHubContext.cs.
 """
 
+import os
 import platform
 import sys
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, cast
 
 from coterie.runner.jobs.job_trace import JobTrace
@@ -19,7 +20,7 @@ from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.calls import format_workflow_ref
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
 from coterie_protocols.workflow.static_contexts import build_strategy_context, get_host_urls
 
 if TYPE_CHECKING:  # standalone runs do not need this import
@@ -27,6 +28,8 @@ if TYPE_CHECKING:  # standalone runs do not need this import
 
 DEBUG_SETTING: Final = "ACTIONS_STEP_DEBUG"
 """The secret or configuration variable that enables debug logging."""
+PENDING_TOKEN: Final = os.urandom(16).hex()
+"""Represents a job's token in `token_secrets`. It is random, so that no other text is mistaken for it."""
 NEEDS_FILE: Final = "needs.json"
 REMOTE_VARIABLE: Final = "COTERIE_REMOTE"
 """The URL or path of the repository, if the job has a gateway to it."""
@@ -102,7 +105,8 @@ class JobConfig:
     """The configuration that all steps of one attempt share.
 
     `secrets` and `variables` are those visible to the job, including those of its environment. `masker` is initialized
-    with all secrets of the run. If the job has a gateway, `host_urls` replaces the URLs in the `github` context.
+    with all secrets of the run. If the job has a gateway, `host_urls` replaces the URLs in the `github` context, and
+    `token_secrets` replaces the secrets in which a calling workflow has passed the token.
     """
 
     task: JobAttempt
@@ -115,6 +119,13 @@ class JobConfig:
     masker: Masker = field(default_factory=Masker)
     host_urls: Mapping[str, str] = field(default_factory=dict[str, str])
     trace: JobTrace = field(default_factory=JobTrace)
+    token_secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
+
+    def with_token(self, token: str) -> "JobConfig":
+        """Return the configuration with the job's token in all secrets that refer to it."""
+        aliases = dict.fromkeys(list_token_names(self.submission.git.host_type), token)
+        passed = {name: text.replace(PENDING_TOKEN, token) for name, text in self.token_secrets.items()}
+        return replace(self, secrets={**aliases, **self.secrets, **passed, TOKEN_NAME: token})
 
 
 def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:

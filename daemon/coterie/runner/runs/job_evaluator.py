@@ -1,11 +1,17 @@
 """Evaluates the conditions, matrices and calls of a run's jobs, without running anything."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import cast
 
-from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_contexts, build_needs_context
+from coterie.runner.jobs.contexts import (
+    PENDING_TOKEN,
+    JobAttempt,
+    JobConfig,
+    build_condition_contexts,
+    build_needs_context,
+)
 from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.runs.run_machine import NOT_SELECTED
@@ -20,6 +26,7 @@ from coterie_protocols.workflow.expressions import ExpressionError, interpolate
 from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.run_options import lacks_platform, matches_matrix
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.static_contexts import build_strategy_context
 
 
@@ -68,10 +75,7 @@ class JobEvaluator:
             submission = plan_call(workflow.submission, job, evaluate_call_arguments(call, contexts))
             values = workflow.values
             if call.secrets is not None:
-                secret_contexts = {**contexts, "secrets": cast(Json, dict(config.secrets))}
-                values = values.replace_secrets(
-                    {name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()}
-                )
+                values = values.replace_secrets(*_pass_secrets(config, job, call.secrets))
         except ExpressionError as error:
             raise UserError(config.masker.mask(f"{call.uses}: {error}")) from None
         return WorkflowInstance(submission, values, (workflow, job), id_ + CALL_SEPARATOR)
@@ -94,8 +98,27 @@ class JobEvaluator:
         task = replace(self._task, task=id_, needs=needs)
         secrets, variables, masker = workflow.values.get_defaults()
         config = self._jobs.build_config(task, workflow.submission)
-        config = replace(config, secrets=secrets, variables=variables, masker=masker)
+        config = replace(
+            config, secrets=secrets, variables=variables, masker=masker, token_secrets=workflow.values.token_secrets
+        )
         return workflow.values.apply_environment(config, job)
+
+
+def _pass_secrets(
+    config: JobConfig, job: PlannedJob, templates: Mapping[str, str]
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the secrets of a called workflow, and those that change when one of its jobs gets a token."""
+
+    def evaluate(caller: JobConfig) -> dict[str, str]:
+        contexts = {**_build_call_contexts(caller, job), "secrets": cast(Json, dict(caller.secrets))}
+        return {name.upper(): interpolate(template, contexts) for name, template in templates.items()}
+
+    secrets = evaluate(config)
+    if token := config.secrets.get(TOKEN_NAME):
+        # In a coterie, called jobs get tokens of their own, which `permissions` can limit.
+        return secrets if config.task.owners else {TOKEN_NAME: token, **secrets}, {}
+    pending = evaluate(config.with_token(PENDING_TOKEN))
+    return secrets, {name: text for name, text in pending.items() if PENDING_TOKEN in text}
 
 
 def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:

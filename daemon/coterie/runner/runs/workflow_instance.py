@@ -29,12 +29,14 @@ Order = tuple[int, ...]
 class RunValues:
     """The secrets and configuration variables that were submitted with a run, by environment.
 
-    `masked` has the secrets that a calling workflow did not pass on. Its inputs may still contain them.
+    `masked` has the secrets that a calling workflow did not pass on. Its inputs may still contain them. For
+    `token_secrets`, see JobConfig.
     """
 
     secrets: ScopedValues = field(default_factory=dict[str, Mapping[str, str]], repr=False)
     variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
     masked: tuple[str, ...] = field(default=(), repr=False)
+    token_secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
 
     def get_defaults(self) -> tuple[dict[str, str], dict[str, str], Masker]:
         """Return the secrets and variables that every job sees, and a masker for the secrets of all environments."""
@@ -45,20 +47,22 @@ class RunValues:
             Masker((*all_secrets, *self.masked)),
         )
 
-    def replace_secrets(self, secrets: Mapping[str, str]) -> "RunValues":
+    def replace_secrets(self, secrets: Mapping[str, str], token_secrets: Mapping[str, str]) -> "RunValues":
         """Return the values of a called workflow that receives only `secrets`, and those of environments."""
         masked = (*self.masked, *self.secrets.get("", {}).values())
-        return replace(self, secrets={**self.secrets, "": secrets}, masked=masked)
+        return replace(self, secrets={**self.secrets, "": secrets}, masked=masked, token_secrets=token_secrets)
 
     def apply_environment(self, config: JobConfig, job: PlannedJob) -> JobConfig:
         """Return `config` with the secrets and variables of the job's `environment` applied."""
         name = job.environment
         if not name:
             return config
+        overrides = self.secrets.get(name.lower(), {})
         return replace(
             config,
             secrets=resolve_for_environment(self.secrets, name),
             variables=resolve_for_environment(self.variables, name),
+            token_secrets={key: text for key, text in self.token_secrets.items() if key not in overrides},
         )
 
 

@@ -40,7 +40,7 @@ from coterie.runner.service.http import serve_job
 from coterie.runner.service.service import LOOPBACK, TOKEN_S
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.secret_usage import may_read_token
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.static_contexts import get_host_urls
 
 if TYPE_CHECKING:
@@ -156,8 +156,7 @@ async def open_gateway(
     config.masker.add(token.value)
     if not token.value.startswith(TOKEN_PREFIX):  # the forge accepts it directly
         config.trace.block("the use of its token cannot be observed")
-    secrets = {**dict.fromkeys(list_token_names(host_type), token.value), **config.secrets, TOKEN_NAME: token.value}
-    job_config = replace(config, base_env=env, secrets=secrets, host_urls=urls)
+    job_config = replace(config.with_token(token.value), base_env=env, host_urls=urls)
     needs_gh = may_call_api and token.value.startswith(TOKEN_PREFIX)
     with listener.socket, open_gh_config(config.workspace, token.value) if needs_gh else nullcontext() as gh:
         async with trio.open_nursery() as nursery:
