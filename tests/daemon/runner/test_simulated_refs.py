@@ -114,6 +114,7 @@ async def test_a_private_submodule_gets_the_token(harness: CheckoutHarness, serv
     await harness.assert_succeeds(
         "- run: echo GIT_SSH_COMMAND=false >>$GITHUB_ENV\n"
         + (WITH_TOKEN % "submodules: true" + script("test -e m/file && git -C m fetch"))
+        + (WITH_TOKEN % "submodules: true, clean: false" + script("test -e m/file && git -C m fetch"))
         + (WITH_TOKEN % "submodules: true, persist-credentials: false" + script("! grep -r AUTHORIZATION .git"))
     )
 

@@ -79,6 +79,12 @@ async def test_submodules_are_repositories(harness: CheckoutHarness) -> None:
     test "$(git submodule foreach --quiet --recursive "git remote get-url origin" | wc -l)" = 2
     test -f lib/.git
 - uses: actions/checkout@v5
+  with: {submodules: recursive, clean: false}
+- run: test "$(git -C lib/deep log --format=%s)" = "first of inner"
+- uses: actions/checkout@v5
+  with: {clean: false}
+- run: git status && git -C lib/deep status && test -f lib/deep/file
+- uses: actions/checkout@v5
   with: {submodules: true, fetch-depth: 0}
 - run: |
     test "$(git -C lib describe --tags)" = "v1-1-g$(git -C lib log -1 --format=%h)"

@@ -45,6 +45,7 @@ from coterie.runner.job_helpers.submitted_source import (
 )
 from coterie.source.extraction import is_pack_only, read_history, unpack_source
 from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts
+from coterie.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
@@ -52,6 +53,8 @@ if TYPE_CHECKING:
 
 _COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
 """Not shared with `formats.commit_ids`, because job helpers import only the errors of the core."""
+_OWN: Final = ("--git-dir=.git", "--work-tree=.")
+"""Without these options, git would skip a broken repository, and find an enclosing one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,15 +176,15 @@ def _read_history(archive: Path) -> HistoryFacts | None:
     return facts
 
 
-def prepare_directory(dest: Path, clean: bool) -> None:
+def prepare_directory(dest: Path, clean: bool, *, replaces_submodules: bool = False) -> None:
     """Create or empty `dest`. Without `clean`, remove only its `.git` and the files that it tracks."""
     if dest.is_symlink() or dest.is_file():
         dest.unlink()
     dest.mkdir(parents=True, exist_ok=True)
     if not clean and (dest / ".git").is_dir() and shutil.which("git"):
         with suppress(UserError):  # a repository that a step has broken, or that has no commits
-            own = ("--git-dir=.git", "--work-tree=.")  # git would skip a broken one, and find an enclosing repository
-            Git(dest).run(*own, "read-tree", "--reset", "-u", Git(dest).run(*own, "mktree").strip())
+            _detach_submodules(dest.resolve(), replaces_submodules)
+            Git(dest).run(*_OWN, "read-tree", "--reset", "-u", Git(dest).run(*_OWN, "mktree").strip())
     leftovers = list(dest.iterdir()) if clean else [dest / ".git"] if (dest / ".git").exists() else []
     if leftovers:
         log_line(f"Deleting the contents of '{dest}'")
@@ -192,8 +195,21 @@ def prepare_directory(dest: Path, clean: bool) -> None:
             path.unlink()
 
 
+def _detach_submodules(directory: Path, removes_files: bool) -> None:
+    """Remove the links to `.git/modules`, because git fails on dangling ones. A clone also needs an empty directory."""
+    for name in parse_gitlinks(Git(directory).query(*_OWN, "ls-files", "--stage", "-z")):
+        module = directory / name
+        if not module.is_dir() or module.resolve() != module or (module / ".git").is_dir():
+            continue
+        if removes_files:
+            shutil.rmtree(module)
+        else:
+            _detach_submodules(module, removes_files)
+            (module / ".git").unlink(missing_ok=True)
+
+
 def _check_out_submitted(archive: Path, dest: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
-    prepare_directory(dest, options.clean)
+    prepare_directory(dest, options.clean, replaces_submodules=bool(options.submodules))
     git = _init(dest, facts.commit, facts.origin, options)
     import_pack(git, archive, facts.shallow, options.spare.index_pack if options.spare else None)
     facts, unpushed = simulate_ref(git, facts, options.run_ref) if options.own and not options.fetched else (facts, {})
@@ -393,7 +409,7 @@ def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
 
 
 def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
-    prepare_directory(dest, options.clean)
+    prepare_directory(dest, options.clean, replaces_submodules=bool(options.submodules))
     git = _init(dest, "", url, options)
     try:
         ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
