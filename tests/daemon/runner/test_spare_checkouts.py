@@ -122,6 +122,16 @@ async def test_checkout_from_a_spare_equals_a_fresh_one(
     assert select_report(warm) == select_report(cold)
 
 
+async def test_spare_copy_can_have_the_same_uncommitted_changes(tmp_path: Path, repository: Repository) -> None:
+    repository.change("echo x | tee -a dirty untracked kept/edited")
+    harness = await prepare_spare(tmp_path, repository)
+    steps = f"{BEFORE.format('sleep 1')}- uses: actions/checkout@v5{REPORT}"  # git compares ctimes in whole seconds
+    source = store(harness, repository)
+    warm, cold = await harness.run_job(steps, source=source), await harness.run_job(steps, source=source)
+    assert (used_spare(warm), used_spare(cold)) == (True, False)
+    assert select_report(warm) == select_report(cold)
+
+
 @pytest.mark.nightly
 async def test_spare_checkout_for_a_container_without_git(tmp_path: Path, repository: Repository) -> None:
     require_container_engine()

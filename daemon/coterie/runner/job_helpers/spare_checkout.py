@@ -57,7 +57,7 @@ class SpareCheckout:
         shutil.copyfile(self._repository / ".git" / "index", git.directory / ".git" / "index")
         # A rename changes a file's ctime, and a container sees other owners.
         git.run("-c", "core.checkStat=minimal", "-c", "core.trustCtime=false", "read-tree", "--reset", "-u", files)
-        git.run("read-tree", "-m", "HEAD")
+        git.run("read-tree", "-m", "-i", "HEAD")  # without -i, git would reject a moved file that differs from HEAD
         set_times(git.directory, self._started_ns)
         return True
 
