@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.actions.action_sources import FETCH_S_MAX, ActionNotFound, ActionSources
+from coterie.runner.actions.action_errors import ActionNotFound
+from coterie.runner.actions.action_git import FETCH_S_MAX
+from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference

@@ -12,7 +12,8 @@ from typing import Final
 
 import trio
 
-from coterie.runner.actions.action_sources import ActionNotFound, ActionSources, ActionUnreachable
+from coterie.runner.actions.action_errors import ActionNotFound, ActionUnreachable
+from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.actions.reporting_actions import find_matching_pattern, format_skip_caveat
 from coterie.runner.built_in import is_built_in, load_built_in
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance

@@ -16,10 +16,8 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Awaitable, Callable, Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlsplit
@@ -27,27 +25,32 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.formats.hosts import is_loopback_host
+from coterie.runner.actions.action_errors import ActionNotFound, ActionUnreachable
+from coterie.runner.actions.action_git import (
+    FETCH_S_MAX,
+    PUBLIC_COMMIT_MARKER,
+    STAGING_PREFIX,
+    LocalCommit,
+    MissingRef,
+    check_out,
+    fetch_once,
+    resolve_local_ref,
+    resolve_remote_ref,
+)
 from coterie.runner.jobs.job_trace import JobTrace
 from coterie.sandbox.untrusted_files import is_free_of_symlinks, move_directory_into
 from coterie.source.git.anonymous import build_anonymous_environment, build_authorization_environment
-from coterie.source.git.git_command import GitFailed, git
-from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
+from coterie.source.git.git_command import GitFailed
 from coterie.system.symlinks import path_exists
 from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.workflow.action_reference import RepositoryAction
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import SERVER_URL
 
-QUERY_S_MAX: Final = 30.0
-FETCH_S_MAX: Final = 300.0
-RETENTION_S: Final = 30 * 24 * 3600.0
-"""How long an unused commit is retained. Pruning runs when another commit of the same repository is fetched."""
 PUBLIC_HOSTS: Final = ("code.forgejo.org", "data.forgejo.org", "codeberg.org", "gitea.com")
 """The hosts that untrusted jobs may name in `uses`. Any other could be on this machine's own network."""
 FILE_NAME_BYTES_MAX: Final = 230
 """Owners and refs become the names of files, which have at most 255 bytes including the affixes added here."""
-_SHA256_CHARS: Final = 64
-_SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,200}", re.ASCII)
 _REF: Final = re.compile(r"(?!-|\.\.?$)[\w./+#-]+")
 _NO_NETWORK: Final = re.compile(
@@ -59,11 +62,8 @@ _ACCESS_DENIED: Final = re.compile(
     "Authentication failed|could not read (?:Username|Password)|repository '.*' not found|returned error: 40[134]"
     "|transport '.*' not allowed"
 )
-_UNADVERTISED: Final = "does not allow request for unadvertised object"
-"""With protocol v0, a server may offer only the objects that refs name directly, which excludes a tag's commit."""
 _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
 _PUBLIC_MARKER: Final = "refs/@public"
-_PUBLIC_COMMIT_MARKER: Final = "public"
 _CREDENTIALS_HINT: Final = (
     "Actions are fetched without this machine's Git credentials. For a private action, share it in its repository's "
     "Actions settings on GitHub and let the token read its Administration, set action_mirrors, or set "
@@ -78,19 +78,6 @@ WITHHELD_HINT: Final = (
     "Jobs from forks and Dependabot cannot use this machine's mirrors, overrides or credentials. If its mirrors and "
     "overrides contain nothing private, set action_mirrors_public: true"
 )
-_STAGING_PREFIX: Final = ".fetch-"
-
-
-class ActionNotFound(Exception):
-    """An action that a job needs is unavailable. The message includes a hint."""
-
-
-class ActionUnreachable(ActionNotFound):
-    """The action may exist, but its server is unreachable."""
-
-
-class _MissingRef(GitFailed):
-    """The server has answered, and has no such tag or branch."""
 
 
 class _AccessDenied(ActionNotFound):
@@ -107,14 +94,6 @@ class PrivateRemote:
 
 RemoteFinder = Callable[[str], Awaitable[PrivateRemote | None]]
 """Returns the remote for `owner/name`, if that may be shared with the workflow's own repository."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Commit:
-    """A commit in a local repository."""
-
-    git_dir: Path
-    id: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +165,7 @@ class ActionSources:
         if staging_dir is None:
             os.makedirs(directory, exist_ok=True)
         with tempfile.TemporaryDirectory(
-            prefix=_STAGING_PREFIX, dir=staging_dir or directory, ignore_cleanup_errors=True
+            prefix=STAGING_PREFIX, dir=staging_dir or directory, ignore_cleanup_errors=True
         ) as temp_dir:
             await self._write_files(action, Path(temp_dir) / "it", write)
             try:
@@ -212,7 +191,7 @@ class ActionSources:
         write(f"Download action repository '{action.repository}@{action.ref}' (SHA:{commit.id})")
         try:
             os.mkdir(dest)
-            await _check_out(commit, dest)
+            await check_out(commit, dest)
         except GitFailed as error:
             raise ActionNotFound(f"Unable to read action `{action}`: {error}") from None
 
@@ -221,7 +200,7 @@ class ActionSources:
         _check_name(action)
         return (await self._resolve_commit(action, lambda _: None)).id
 
-    async def _resolve_commit(self, action: RepositoryAction, write: Callable[[str], None]) -> _Commit:
+    async def _resolve_commit(self, action: RepositoryAction, write: Callable[[str], None]) -> LocalCommit:
         if action.host and not self.is_trusted and (action.host not in PUBLIC_HOSTS or action.scheme != "https"):
             raise ActionNotFound(
                 f"Unable to resolve action `{action}`: untrusted jobs can use only {', '.join(PUBLIC_HOSTS)} over HTTPS"
@@ -229,7 +208,7 @@ class ActionSources:
         mirror = None if action.host else self.find_mirror(action.owner, action.name)
         if mirror is not None:
             try:
-                return _Commit(mirror, await _resolve(mirror, action))
+                return LocalCommit(mirror, await resolve_local_ref(mirror, action))
             except GitFailed as error:
                 raise ActionNotFound(f"Unable to resolve action `{action}` in {mirror}: {error}") from None
         if not self.url or self.cache is None:
@@ -248,7 +227,7 @@ class ActionSources:
                 raise
             return commit
 
-    async def _fetch_if_shared(self, action: RepositoryAction, cache_dir: Path) -> _Commit | None:
+    async def _fetch_if_shared(self, action: RepositoryAction, cache_dir: Path) -> LocalCommit | None:
         remote = None if action.host or self.find_shared is None else await self.find_shared(action.repository)
         return await _fetch_shared(remote, action, cache_dir.with_name(f"{cache_dir.name}@shared")) if remote else None
 
@@ -264,7 +243,9 @@ class ActionSources:
                 return path
         return None
 
-    async def _fetch_cached(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
+    async def _fetch_cached(
+        self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]
+    ) -> LocalCommit:
         url = f"{action.scheme}://{action.location}" if action.host else f"{self.url.rstrip('/')}/{action.repository}"
         ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
         plain_url, pinned = _USER_INFO.sub("", url), action.ref if is_commit_id(action.ref) else ""
@@ -273,11 +254,11 @@ class ActionSources:
         commit = pinned if is_public or has_credentials else ""
         try:
             if not commit:
-                commit = await _resolve_remote_ref(url, action, await self._build_environment())
+                commit = await resolve_remote_ref(url, action, await self._build_environment())
                 if not is_public and not has_credentials:
                     _write_atomically(marker, plain_url)
         except GitFailed as error:
-            if isinstance(error, _MissingRef):  # a withdrawn version must not return during an outage either
+            if isinstance(error, MissingRef):  # a withdrawn version must not return during an outage either
                 ref_file.unlink(missing_ok=True)
             commit = pinned or (ref_file.read_text().strip() if ref_file.exists() else "")
             if is_denied := _ACCESS_DENIED.search(str(error)):
@@ -289,10 +270,10 @@ class ActionSources:
         if has_credentials and not (cache_dir / f"{commit}.git").exists():
             marker.unlink(missing_ok=True)  # the repository may have become private
         git_dir = cache_dir / f"{commit}.git"
-        if not self.is_trusted and git_dir.exists() and not _is_marked(git_dir / _PUBLIC_COMMIT_MARKER, plain_url):
+        if not self.is_trusted and git_dir.exists() and not _is_marked(git_dir / PUBLIC_COMMIT_MARKER, plain_url):
             cache_dir = cache_dir.with_name(f"{cache_dir.name}@public")
         try:
-            fetched = await _fetch_once(url, commit, cache_dir, self._build_environment, is_public=not has_credentials)
+            fetched = await fetch_once(url, commit, cache_dir, self._build_environment, is_public=not has_credentials)
         except GitFailed as error:
             raise self._build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
         _write_atomically(ref_file, commit)
@@ -326,7 +307,7 @@ class ActionSources:
         """
         if self.cache is None or not self.cache.is_dir():
             return
-        for leftover in self.cache.glob(f"*/*/{_STAGING_PREFIX}*"):
+        for leftover in self.cache.glob(f"*/*/{STAGING_PREFIX}*"):
             if leftover.stat().st_mtime < now_s - 2 * FETCH_S_MAX:
                 shutil.rmtree(leftover)
 
@@ -344,54 +325,7 @@ def _get_owner_dir(action: RepositoryAction) -> str:
     return f"{action.owner}@{action.host}{suffix}" if action.host else action.owner
 
 
-async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
-    """Resolve the action's ref to a commit, preferring tags to branches as Git does.
-
-    Raise GitFailed or ActionNotFound on failure.
-    """
-    format_options = ("--format=%(refname) %(if)%(*objectname)%(then)%(*objectname)%(else)%(objectname)%(end)",)
-    names = [f"refs/{kind}/{action.ref}" for kind in ("tags", "heads", "remotes/origin")]
-    output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
-    commits = dict(line.split(" ", 1) for line in output.split("\n") if line)
-    ref_commit = next((commits[name] for name in names if name in commits), None)
-    if ref_commit is not None and not is_commit_id(action.ref):  # a tag must not pose as a pinned commit
-        return ref_commit
-    if not (is_commit_id(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
-        raise GitFailed(f"unable to find version `{action.ref}`")
-    commit = await git(
-        "--git-dir", str(git_dir), "rev-parse", "--verify", f"{action.ref}^{{commit}}", timeout_s=QUERY_S_MAX
-    )
-    _require_full_sha(action, commit.strip())
-    return commit.strip()
-
-
-def _require_full_sha(action: RepositoryAction, commit: str) -> None:
-    if action.ref != commit:
-        raise ActionNotFound(
-            f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is the shortened version of a "
-            f"commit SHA, which is not supported. Please use the full commit SHA `{commit}` instead."
-        )
-
-
-async def _resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[str, str] | None) -> str:
-    """Resolve the action's ref to a commit in the repository at `url`. Raise GitFailed if that cannot be read."""
-    names = [f"refs/tags/{action.ref}^{{}}", f"refs/tags/{action.ref}", f"refs/heads/{action.ref}"]
-    output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX, base_env=env)
-    if is_commit_id(action.ref):
-        return action.ref
-    commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.split("\n") if line)}
-    ref_commit = next((commits[name] for name in names if name in commits), None)
-    if ref_commit is not None:
-        return ref_commit
-    if _SHORT_COMMIT.fullmatch(action.ref):
-        raise ActionNotFound(
-            f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is not a tag or branch. "
-            "Shortened commit SHAs are not supported; please use the full commit SHA instead."
-        )
-    raise _MissingRef(f"unable to find version `{action.ref}`")
-
-
-async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_dir: Path) -> _Commit | None:
+async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_dir: Path) -> LocalCommit | None:
     """Return the action's commit, or None if access is denied. The server is asked even if the commit is cached."""
 
     async def build_environment() -> dict[str, str]:
@@ -399,8 +333,8 @@ async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_d
         return await build_anonymous_environment() | build_authorization_environment(remote.authorization) | bypass
 
     try:
-        commit = await _resolve_remote_ref(remote.url, action, await build_environment())
-        return await _fetch_once(remote.url, commit, cache_dir, build_environment)
+        commit = await resolve_remote_ref(remote.url, action, await build_environment())
+        return await fetch_once(remote.url, commit, cache_dir, build_environment)
     except GitFailed as error:
         if _ACCESS_DENIED.search(str(error)):
             return None
@@ -411,68 +345,9 @@ def _is_marked(marker: Path, url: str) -> bool:
     return marker.exists() and marker.read_text() == url
 
 
-async def _fetch_once(
-    url: str,
-    commit: str,
-    cache_dir: Path,
-    build_environment: Callable[[], Awaitable[Mapping[str, str] | None]],
-    is_public: bool = False,
-) -> _Commit:
-    """Fetch a commit atomically, unless it is cached. If several processes race, the first to finish wins."""
-    git_dir = cache_dir / f"{commit}.git"
-    if not git_dir.exists():
-        env = await build_environment()
-        with _stage_directory(git_dir) as staging_dir:
-            kind = ["--object-format=sha256"] if len(commit) == _SHA256_CHARS else []  # older versions lack the option
-            await git("init", "--quiet", "--bare", *kind, str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
-            await _fetch_commit(staging_dir, url, commit, env)
-            if is_public:
-                (staging_dir / _PUBLIC_COMMIT_MARKER).write_text(url)
-        _prune_unused(cache_dir)
-    os.utime(git_dir)
-    return _Commit(git_dir, commit)
-
-
-async def _fetch_commit(git_dir: Path, url: str, commit: str, env: Mapping[str, str] | None) -> None:
-    """Fetch a commit, with its history only if necessary. Raise GitFailed on failure."""
-    run = partial(git, "--git-dir", str(git_dir), timeout_s=FETCH_S_MAX, base_env=env)
-    try:
-        await run("fetch", "--quiet", "--depth=1", url, commit)
-    except GitFailed as error:
-        if _UNADVERTISED not in str(error):
-            raise
-        await run("fetch", "--quiet", url, "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*")
-        await run("cat-file", "-e", f"{commit}^{{commit}}")
-
-
-@contextmanager
-def _stage_directory(directory: Path) -> Generator[Path]:
-    """Yield a staging directory that is renamed to `directory` on success, unless `directory` exists by then."""
-    directory.parent.mkdir(parents=True, exist_ok=True)
-    staging_dir = Path(tempfile.mkdtemp(prefix=_STAGING_PREFIX, dir=directory.parent))
-    try:
-        yield staging_dir
-        try:
-            staging_dir.rename(directory)
-        except OSError:
-            if not directory.exists():
-                raise
-    finally:
-        if staging_dir.exists():
-            shutil.rmtree(staging_dir)
-
-
-def _prune_unused(cache_dir: Path) -> None:
-    """Remove a repository's commits that were last used more than `RETENTION_S` before the most recent one."""
-    last_used = {git_dir: git_dir.stat().st_mtime for git_dir in cache_dir.glob("*.git")}
-    for git_dir, used_at in last_used.items():
-        if used_at < max(last_used.values()) - RETENTION_S:
-            shutil.rmtree(git_dir)
-
-
 def _write_atomically(file: Path, text: str) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
-    temp_file = file.with_name(f"{_STAGING_PREFIX}{os.getpid()}-{file.name}")
+    temp_file = file.with_name(f"{STAGING_PREFIX}{os.getpid()}-{file.name}")
     temp_file.write_text(text)
     temp_file.replace(file)
 
@@ -487,20 +362,3 @@ def _copy(directory: Path, dest: Path) -> None:
         shutil.copytree(directory, dest, symlinks=True, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".git"))
     except (OSError, shutil.Error) as error:
         raise ActionNotFound(f"cannot copy action override {directory}: {error}") from None
-
-
-async def _check_out(commit: _Commit, dest: Path) -> None:
-    """Check out a commit into the empty directory `dest`, without running filters."""
-    index = dest.with_name(f"{dest.name}.index")
-    command = ("checkout", "--force", commit.id, "--", ".")
-    try:
-        with git_view(commit.git_dir) as view:
-            location_options = ("--git-dir", str(view), "--work-tree", str(dest))
-            await git(
-                *location_options,
-                *command,
-                timeout_s=FETCH_S_MAX,
-                env={**LOCAL_CONFIG_ONLY_ENV, "GIT_INDEX_FILE": str(index)},
-            )
-    finally:
-        index.unlink(missing_ok=True)

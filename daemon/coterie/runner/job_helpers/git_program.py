@@ -19,10 +19,13 @@ from uuid import uuid4
 
 from coterie_protocols.errors import UserError
 
+_SHA256_CHARS: Final = 64
 LFS_URL_VARIABLE: Final = "COTERIE_LFS_URL"
 """The Git LFS endpoint of the run's repository, if git-lfs cannot reach the job's gateway as a proxy."""
 _NO_PROMPT_ENV = {"GIT_TERMINAL_PROMPT": "0", "GCM_INTERACTIVE": "Never", "GIT_ASKPASS": "", "SSH_ASKPASS": "true"}
 """An empty GIT_ASKPASS disables all askpass programs. Git LFS would retry forever with a program's empty answer."""
+_SSH_FRAME: Final = re.compile(r"^@+\s+|(?<= )@(?=\r?$)", re.M)
+"""The frame around a warning of ssh, which would be all that a one-line summary shows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,7 @@ class Git:
         env = {**os.environ, **_NO_PROMPT_ENV, **(env or {})}
         process = subprocess.run(command, input=os.fsencode(stdin), capture_output=True, env=env, check=False)
         if process.returncode != 0:
-            message = os.fsdecode(process.stderr).strip() or f"exit code {process.returncode}"
+            message = _SSH_FRAME.sub("", os.fsdecode(process.stderr)).strip() or f"exit code {process.returncode}"
             raise UserError(f"git {arguments[0]} failed: {message}")
         return os.fsdecode(process.stdout)
 
@@ -47,6 +50,16 @@ class Git:
             return self.run(*arguments).partition("\n")[0]
         except UserError:
             return ""
+
+
+def is_sha256(commit: str) -> bool:
+    return len(commit) == _SHA256_CHARS
+
+
+def build_init_options(commit: str) -> list[str]:
+    """Return the options with which `git init` creates a repository that has the object format of `commit`."""
+    # Pass the option only for SHA-256, which is rare, because older versions of Git do not support it.
+    return ["--object-format=sha256"] if is_sha256(commit) else []
 
 
 def read_git_version() -> tuple[int, ...]:

@@ -7,8 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.runner.job_helpers import log_line
-from coterie.runner.job_helpers.git_program import Git, read_git_version
-from coterie.runner.job_helpers.submitted_source import SHA256_CHARS
+from coterie.runner.job_helpers.git_program import Git, is_sha256, read_git_version
 from coterie.source.history import COTERIE_REFS, UNPUSHED, HistoryFacts
 from coterie_protocols.errors import UserError
 
@@ -37,7 +36,7 @@ def simulate_ref(git: Git, facts: HistoryFacts, run_ref: str) -> tuple[HistoryFa
 
 def add_unpushed_refs(git: Git, refs: Mapping[str, str], commit: str, newest_pushed: str) -> None:
     """Let steps fetch `refs`, which lead to `commit`, from `origin`. Its URL stays the same, because tools read it."""
-    if len(commit) == SHA256_CHARS or read_git_version() < _GIT_VERSION_MIN:
+    if is_sha256(commit) or read_git_version() < _GIT_VERSION_MIN:
         return
     directory = git.directory / ".git" / "coterie"
     directory.mkdir()

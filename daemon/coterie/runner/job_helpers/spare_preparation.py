@@ -9,11 +9,11 @@ from typing import Final
 
 from coterie.runner.job_helpers.cache import ARCHIVED_HOME, unpack
 from coterie.runner.job_helpers.git_configuration import ignore_machine_configuration
-from coterie.runner.job_helpers.git_program import Git
+from coterie.runner.job_helpers.git_program import Git, is_sha256
 from coterie.runner.job_helpers.spare_cache import WORKSPACE_DIR
 from coterie.runner.job_helpers.spare_checkout import REPOSITORY_DIR, list_attribute_files, set_times
 from coterie.runner.job_helpers.spare_files import MANIFEST
-from coterie.runner.job_helpers.submitted_source import SHA256_CHARS, import_pack, init
+from coterie.runner.job_helpers.submitted_source import import_pack, init
 from coterie.runner.job_helpers.tar_program import TarMember
 from coterie.sandbox.processes.limits import measure_tree
 from coterie.source.extraction import read_history
@@ -51,7 +51,7 @@ def prepare_cache(archive: str, compression: str) -> dict[str, int]:
 def prepare_checkout(archive: str) -> dict[str, int]:
     """Check out the files of a source tree. Raise UserError unless it is a Git repository that uses SHA-1."""
     facts, git = read_history(Path(archive)), Git(Path.cwd() / REPOSITORY_DIR)
-    if facts is None or not (files := facts.refs.get(COTERIE_REFS + FILES)) or len(facts.commit) == SHA256_CHARS:
+    if facts is None or not (files := facts.refs.get(COTERIE_REFS + FILES)) or is_sha256(facts.commit):
         raise UserError("the source tree has no commit, or uses SHA-256")
     git.directory.mkdir()
     with ignore_machine_configuration():

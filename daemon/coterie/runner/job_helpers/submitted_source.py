@@ -8,13 +8,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.job_helpers.git_program import Git
+from coterie.runner.job_helpers.git_program import Git, build_init_options, is_sha256
 from coterie.source.extraction import unpack_pack
 from coterie.source.history import COMMIT, FILES, MODULES, REMOTE
 from coterie.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import UserError
 
-SHA256_CHARS: Final = 64
 _PACK: Final = "pack-submitted"
 _ORIGIN: Final = ".git/origin.git"
 _ORIGIN_CONFIG: Final = "[core]\nrepositoryFormatVersion = {}\nbare = true\n[uploadpack]\nallowAnySHA1InWant = true\n"
@@ -29,15 +28,13 @@ exit 1
 
 def init(git: Git, commit: str) -> None:
     """Initialize a repository with the same object format as `commit`."""
-    # Pass the option only for SHA-256, which is rare, because older versions of Git do not support it.
-    kind = ["--object-format=sha256"] if len(commit) == SHA256_CHARS else []
-    git.run("-c", "init.defaultBranch=main", "init", "--quiet", *kind)
+    git.run("-c", "init.defaultBranch=main", "init", "--quiet", *build_init_options(commit))
     git.run("config", "gc.auto", "0")
 
 
 def adopt_object_format(git: Git, commit: str) -> None:
     """Give an empty SHA-1 repository the object format of `commit`, which `git init` refuses to do."""
-    if len(commit) == SHA256_CHARS:
+    if is_sha256(commit):
         git.run("config", "core.repositoryFormatVersion", "1")
         git.run("config", "extensions.objectFormat", "sha256")
 
@@ -89,11 +86,10 @@ def compute_depth_to_remote(git: Git, commit: str, internal_refs: Mapping[str, s
 def create_origin(git: Git, commit: str, refs: Mapping[str, str], shallow: Iterable[str]) -> None:
     """Give a repository without a remote a local `origin` with the submitted refs, so that steps can fetch."""
     origin = git.directory / _ORIGIN
-    is_sha256 = len(commit) == SHA256_CHARS
     files = {  # writing these directly saves several processes in every checkout
         "HEAD": "ref: refs/heads/main\n",
-        "config": _ORIGIN_CONFIG.format(int(is_sha256))
-        + ("[extensions]\nobjectFormat = sha256\n" if is_sha256 else ""),
+        "config": _ORIGIN_CONFIG.format(int(is_sha256(commit)))
+        + ("[extensions]\nobjectFormat = sha256\n" if is_sha256(commit) else ""),
         "objects/info/alternates": "../../objects\n",
         "packed-refs": "".join(f"{id_} {name}\n" for name, id_ in refs.items() if name.startswith(_PUBLIC_REFS)),
         "shallow": "".join(f"{id_}\n" for id_ in shallow),

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import trio
 from pydantic import Field, TypeAdapter, ValidationError
 
-from coterie.runner.actions.action_sources import ActionNotFound
+from coterie.runner.actions.action_errors import ActionNotFound
 from coterie.runner.built_in.tools import is_comparable, list_downloaded
 from coterie.runner.caches import find_matching_caches, get_cache_scopes
 from coterie.runner.containers.engine import NoEngine
