@@ -8,13 +8,13 @@ import json
 import os
 import shlex
 import shutil
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from coterie.runner.containers.logins import get_user_docker_dir, read_client_settings
+from coterie.runner.job_helpers.buildx import BUILDX_COMMAND
 
 _DAEMON_VARIABLES: Final = (
     "DOCKER_HOST",
@@ -62,7 +62,6 @@ for word; do
 done
 """
 """Keeps Compose from connecting to BuildKit itself, and corrects `docker compose port` and `ps --format json`."""
-_BUILDX_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.buildx")
 _FIND_ORIGINAL: Final = """
 original=$(set -f; IFS=:; for directory in $PATH; do
     file=$directory/%s
@@ -183,8 +182,8 @@ def find_client(search_path: str, *, has_own_engine: bool) -> DockerClient:
         elif compose:
             plugins[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(compose)
     if has_own_engine:
-        plugins[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{_format_call(*_BUILDX_COMMAND)}"
-        commands["docker"] = _DOCKER_SCRIPT % (_format_call(*_BUILDX_COMMAND), _PRINT_PORTS)
+        plugins[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{_format_call(*BUILDX_COMMAND)}"
+        commands["docker"] = _DOCKER_SCRIPT % (_format_call(*BUILDX_COMMAND), _PRINT_PORTS)
         if _COMPOSE in plugins:
             plugins[_COMPOSE] = _COMPOSE_SCRIPT + plugins[_COMPOSE]
         if compose:

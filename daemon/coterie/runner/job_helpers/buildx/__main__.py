@@ -7,6 +7,7 @@ from typing import Final
 
 from coterie.runner.containers.platforms import BUILDER_NAME, list_platforms
 from coterie.runner.job_helpers.__main__ import INTERRUPTED
+from coterie.runner.job_helpers.buildx import ERROR_PREFIX
 from coterie.runner.job_helpers.buildx.build import build
 from coterie_protocols.errors import UserError
 
@@ -42,7 +43,7 @@ def main() -> None:
     try:
         _run(given.command, given.arguments)
     except (UserError, OSError) as error:
-        sys.exit(f"ERROR: {error}")
+        sys.exit(f"{ERROR_PREFIX}{error}")
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
 

@@ -16,7 +16,7 @@ from uuid import uuid4
 
 from coterie.runner.containers.platforms import NATIVE_PLATFORM
 from coterie.runner.job_helpers import log_line
-from coterie.runner.job_helpers.buildx.cache_keys import add_cache_keys
+from coterie.runner.job_helpers.buildx.cache_keys import add_cache_keys, remove_cache_keys
 from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
 from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
@@ -51,7 +51,7 @@ class _Podman:
         hints, error = dict[str, None](), ""
         command = (self.program, *arguments)
         with subprocess.Popen(command, env=self.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
-            for line in process.stdout or ():
+            for line in map(remove_cache_keys, process.stdout or ()):
                 if not self.is_quiet:
                     sys.stderr.buffer.write(line)
                     sys.stderr.buffer.flush()
@@ -186,6 +186,7 @@ def _read_context(directory: Path, file: str) -> tuple[str, str]:
         return str(context), str(saved)
     if subprocess.run(("tar", "--no-same-owner", "-xf", saved, "-C", context), check=False).returncode:
         raise UserError("cannot extract the build context from standard input")
+    saved.unlink()
     return str(context), file and os.path.join(context, file)
 
 

@@ -14,6 +14,7 @@ from coterie.runner.job_helpers.buildx.instructions import WORD, Instruction, pa
 from coterie.runner.job_helpers.buildx.stages import describe_platforms
 
 _VARIABLE: Final = re.compile(rb"\$\{?(\w+)")
+_KEY: Final = re.compile(re.escape(CACHE_KEY_PREFIX.encode()) + rb"[0-9a-f]+\}")
 
 
 def add_cache_keys(
@@ -32,6 +33,11 @@ def add_cache_keys(
         if item.name == b"FROM" and item.arguments.split()[:1] == [b"scratch"] and (platform or item.flags):
             key = _format_key(platform.encode(), item.flags, *map(keys.get, _VARIABLE.findall(item.flags)))
             yield from parse_instructions(b"WORKDIR /" + key)
+
+
+def remove_cache_keys(output: bytes) -> bytes:
+    """Make Podman's output show instructions as the user wrote them."""
+    return _KEY.sub(b"", output)
 
 
 def _format_key(*values: bytes | None) -> bytes:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 WORD: Final = re.compile(rb"""(?:\\.|"(?:\\.|[^"\\])*"?|'[^']*'?|\S)+""")
-_LINE: Final = re.compile(rb"[ \t]*(\w+)((?:.*\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*)\n|.*\n")
+_LINE: Final = re.compile(rb"[ \t]*(\w+)((?:.*(?<!\\)\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*)\n|.*\n")
 _CONTINUATION: Final = re.compile(rb"\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*")
 _FLAGS: Final = re.compile(rb"""(?:[ \t]+--(?:[^\s"']|"[^"]*"|'[^']*')+)*""")
 _HEREDOC: Final = re.compile(rb"""\d*<<-?["']?([A-Za-z_][\w.-]*)["']?""")

@@ -108,7 +108,8 @@ def main() -> None:
         with open(ENTRY_FILE, "w", encoding="utf-8") as entry:
             variables = _configure(Path(ENGINE_RUNTIME_DIR), storage, arguments)
             variables["HOME"] = _create_home(Path(ENGINE_RUNTIME_DIR))
-            entry.write(describe_entry(podman, variables))
+            entry.write(description := describe_entry(podman, variables))
+        Path(ENTRY_FILE).write_text(description, encoding="utf-8")
         sys.exit(_serve(podman, {**os.environ, **variables}))
     variables = _configure(Path(_STORE_RUNTIME_DIR), storage, ())
     os.execve(podman, [podman, "--root", storage, *arguments], {**os.environ, **variables})

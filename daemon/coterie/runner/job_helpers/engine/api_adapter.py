@@ -1,9 +1,9 @@
 """Makes Podman answer as Docker's clients expect. All other traffic is copied unchanged, and nothing is refused.
 
-The adapter answers the wait of `docker run --rm`, and two requests on which `docker system prune` would fail: to prune
-the build cache, which Podman does not have, and to prune images that have tags. It corrects the registry's address in a
-login, lists of containers, the settings of new containers, the removal of read-only images, and the start of Compose's
-events.
+The adapter answers builds, the wait of `docker run --rm`, and two requests on which `docker system prune` would fail:
+to prune the build cache, which Podman does not have, and to prune images that have tags. It corrects the registry's
+address in a login, lists of containers, the settings of new containers, the details of images, the removal of read-only
+images, and the start of Compose's events.
 """
 
 import json
@@ -15,11 +15,14 @@ from datetime import UTC, datetime
 from typing import Final
 from urllib.parse import unquote_plus
 
+from coterie.runner.job_helpers.engine.build_requests import serve_build
 from coterie.runner.job_helpers.engine.container_settings import correct_settings
 from coterie.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.runner.job_helpers.engine.removal_waits import RemovalWaits
 from coterie.sandbox.processes.socket_copy import CHUNK_BYTES, copy_until_eof
 
+_BUILD_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build(?!\S*[?&]remote=[^& ])[? ]")
+_IMAGE_REQUEST: Final = re.compile(rb"GET ((?:/v[\d.]+)?/images/[!-~]+/json(?:\?[!-~]*)?) ")
 _WAIT_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/([\w.-]+)/wait\?condition=removed HTTP/1\.1\r\n")
 _PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build/prune[? ]")
 _IMAGE_PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/images/prune\?filters=([^& ]+) ")
@@ -53,6 +56,9 @@ class ApiAdapter:
             with suppress(OSError):  # either side has disconnected
                 # A client sends the head of a request in one piece, after it has read the previous response.
                 while chunk := client.recv(CHUNK_BYTES):
+                    if _BUILD_REQUEST.match(chunk):
+                        serve_build(chunk, client)
+                        break
                     chunk = self._backdate_events(chunk, client)
                     request = _WAIT_REQUEST.match(chunk)
                     if request and (container := self._api.inspect(request[1].decode()).get("Id")):
@@ -101,6 +107,8 @@ class ApiAdapter:
             return self._api.remove_image(request[1].decode())
         if request := _LIST_REQUEST.match(head):
             return self._api.list_containers(request[1].decode())
+        if request := _IMAGE_REQUEST.match(head):
+            return self._api.inspect_image(request[1].decode())
         if _PRUNE_REQUEST.match(head):
             return {}
         if not (request := _IMAGE_PRUNE_REQUEST.match(head)):

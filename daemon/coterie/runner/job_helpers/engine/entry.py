@@ -17,7 +17,7 @@ START_S_MAX: Final = 120.0
 JOB_ADDRESS: Final = "10.0.2.2"
 """The address at which slirp4netns lets containers reach the job's localhost."""
 ENTRY_FILE: Final = f"{ENGINE_RUNTIME_DIR}/entry.json"
-"""In the engine's own mount namespace, another file system covers this directory."""
+"""In the engine's own mount namespace, another file system covers this directory, and has a copy of the file."""
 
 
 def describe_entry(podman: str, variables: Mapping[str, str]) -> str:
@@ -38,7 +38,8 @@ def enter_engine() -> tuple[str, dict[str, str]]:
     entry, directory = json.loads(Path(ENTRY_FILE).read_bytes()), os.getcwd()
     for name, kind in (("user", CLONE_NEWUSER), ("mnt", CLONE_NEWNS)):
         namespace = os.open(f"/proc/{entry['pid']}/ns/{name}", os.O_RDONLY | os.O_CLOEXEC)
-        enter_namespace(namespace, kind)
+        if not os.path.samestat(os.fstat(namespace), os.stat(f"/proc/self/ns/{name}")):
+            enter_namespace(namespace, kind)
         os.close(namespace)
     os.chdir(directory)
     return entry["podman"], entry["variables"]

@@ -35,6 +35,17 @@ class PodmanApi:
             details: dict[str, Any] = json.load(response) if response.status == HTTPStatus.OK else {}
             return details
 
+    def inspect_image(self, path: str) -> dict[str, Any] | None:
+        """Return the image at a `path` of Docker's API, or None on failure. Podman 4.3 omits its health check."""
+        with closing(self._request(path, prefix="")) as response:
+            if response.status != HTTPStatus.OK:
+                return None
+            image: dict[str, Any] = json.load(response)
+        with closing(self._request(f"/images/{image['Id']}/json")) as response:
+            if check := json.load(response).get("Healthcheck"):
+                image["Config"]["Healthcheck"] = check
+        return image
+
     def read_version(self) -> tuple[int, ...]:
         with closing(self._request("/_ping")) as response:
             return tuple(map(int, re.findall(r"\d+", response.headers["Libpod-API-Version"])))
