@@ -13,6 +13,7 @@ from coterie.local.prediction.job_steps import ReachableStep, build_known_values
 from coterie.local.prediction.known_values import UNKNOWN, KnownValues
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.prediction.published_ports import find_unavailable_ports, list_publish_options
 from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.containers.engines import INSTALL_HINT
@@ -198,6 +199,8 @@ def _inspect_on_machine(
 ) -> Iterator[Obstacle]:
     for definition in (*job.services.values(), *filter(None, (job.container,))):
         options = values.render(definition.options)
+        ports = (*map(values.render, definition.ports), *list_publish_options(options))
+        yield from find_unavailable_ports(ports, machine)
         if options and UNKNOWN not in options and (problem := machine.check_container_options(options)):
             yield Obstacle("sandbox", problem, machine.job_engine_remedy or "set `container_engine` to podman")
         if options and machine.is_sandboxed and not machine.job_engine_remedy:

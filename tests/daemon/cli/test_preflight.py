@@ -141,17 +141,19 @@ def test_doctor_starts_a_container(isolation: str) -> None:
 @pytest.mark.nightly
 @pytest.mark.needs_tool("docker")
 @pytest.mark.skipif(os.geteuid() != 0, reason="the test replaces a program in a mount namespace")
-@pytest.mark.parametrize("name", ["aardvark-dns", "docker", "conmon"])
-def test_doctor_names_a_program_that_is_broken_in_jobs(tmp_path: Path, name: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "level"), [("aardvark-dns", "bwrap"), ("docker", "bwrap"), ("conmon", "bwrap"), ("aardvark-dns", "host")]
+)
+def test_doctor_names_a_program_that_is_broken_in_jobs(tmp_path: Path, name: str, level: str) -> None:
     require_container_engine()
     program = shutil.which(name, path=":".join((*HELPER_DIRS, os.environ["PATH"])))
-    original, broken = shutil.copy(program, tmp_path), tmp_path / "broken"
+    original, broken = shutil.copy(program, tmp_path) if level == "bwrap" else "true", tmp_path / "broken"
     broken.write_text(f'#!/bin/sh\nexec {original} "$@" 2>&-\n')  # jobs cannot see the original
     broken.chmod(0o755)
     code = (
         "from coterie.cli.admin.doctor_machine import check_container_engine as check;"
         "from coterie.settings.settings import Settings;"
-        "print(check(Settings(container_engine='podman', isolation='bwrap')).value)"
+        f"print(check(Settings(container_engine='podman', isolation={level!r})).value)"
     )
     script = 'ip link set lo up && mount --bind "$0" "$1" && exec "$2" -c "$3"'
     command = ["unshare", "--mount", "--net", "sh", "-c", script, broken, program, sys.executable, code]

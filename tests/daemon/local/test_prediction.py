@@ -1,5 +1,6 @@
 """Tests what the dry run predicts from the steps of a job, on a machine that is described instead of probed."""
 
+import socket
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -34,11 +35,14 @@ runs: {using: composite, steps: [{if: inputs.images == 'true', shell: bash, run:
     "web/new.Dockerfile": "FROM alpine\nRUN <<EOF\ntrue\nEOF",
     "uv/Dockerfile": "FROM alpine\nWORKDIR /app\nRUN --mount=type=cache,target=/c \\\n --mount=src=a,target=a true",
     "uv/compose.yml": "services: {app: {build: .}}",
+    "uv/platforms.yml": """
+services: {both: {build: {platforms: [linux/amd64, linux/amd64/v2]}}, arm: {platform: linux/arm64}}
+""",
     "uv/inherited": "FROM golang\nRUN --mount=target=. tool --network=none",
     "uv/secret": "FROM alpine\nRUN --mount=type=secret,id=a,env=A true",
-    "web/linked.Dockerfile": "FROM alpine\nCOPY --chown=1 --link . /",
+    "web/app.Dockerfile": "FROM alpine\nCOPY --chown=1 --parents . /",
     "web/compose.yml": """
-x-app: &app {build: {dockerfile: linked.Dockerfile}}
+x-app: &app {build: {dockerfile: app.Dockerfile}}
 services: {app: {<<: *app}, db: {build: .}, tool: {profiles: [tools], build: {dockerfile: new.Dockerfile}}}
 """,
     "ci/compose.yml": """
@@ -243,7 +247,10 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker run --pid host app"), "--pid host is not"),
         (run("docker run --link=db app"), "--link is not"),
         (run("docker build uv; docker run -u 65534 app"), ""),
-        (run("cd uv; docker compose build"), "Compose builds a Dockerfile with a relative mount target"),
+        (run("cd uv; docker compose build"), ""),
+        (run("cd uv; docker compose -f platforms.yml build both"), "several platforms"),
+        (run("cd uv; docker compose -f platforms.yml up both"), ""),
+        (run("cd uv; docker compose -f platforms.yml up arm"), "no emulator to run arm64"),
         (run("docker build -f uv/inherited uv"), ""),
         (run("docker build -f uv/secret uv"), "secret mount with `env`"),
         (run("docker run --user 100000:0 app"), "user ID 100000"),
@@ -260,10 +267,10 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker build --check ."), "cannot check"),
         (run("docker run --platform linux/arm64 app"), "no emulator to run arm64"),
         (run("docker run --platform=linux/amd64 app"), ""),
-        (run("cd web && docker compose up --wait"), "Dockerfile with --link"),
-        (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile with --link"),
+        (run("cd web && docker compose up --wait"), "Dockerfile has --parents"),
+        (run("docker compose -p build -f web/compose.yml build app"), "Dockerfile has --parents"),
         (run("docker compose --project-directory=web run tool"), "here-documents"),
-        (run("cd web; docker compose up db; docker compose down; docker build -f linked.Dockerfile ."), ""),
+        (run("cd web; docker compose up db; docker compose down"), ""),
         (run("docker compose -f Makefile up; docker compose -f web/package.json up; docker compose up"), ""),
         (run('docker run -u "$(id -u):$(id -g)" -v "$PWD:/src" app'), "cannot write to the subdirectories"),
         (run("docker run -u $UID -v $PWD:/src:ro -v data:/data app; docker run -u 70 -v $PWD:/src app"), ""),
@@ -292,30 +299,21 @@ def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, pr
 
 
 @pytest.mark.parametrize(
-    ("lines", "problem", "needs_compose"),
+    ("lines", "problem"),
     [
-        ("COPY --chmod=+x a /", "symbolic --chmod", False),
-        ("RUN cat >/a <<END\ntext\nEND", "here-documents", False),
-        ("ENV A=${B#v}", "variable modifier", False),
-        ("COPY a /app/a\nRUN --mount=type=cache,target=/app true", "target of a RUN mount", True),
-        ("RUN --mount=type=tmpfs,target=/tmp true", "target of a RUN mount", True),
-        ("COPY .npmrc* ./", "select no file", True),
-        ("COPY .npmrc* Docker* ./", "", False),
-        ("VOLUME /data\nRUN chown 1 /data", "VOLUME", True),
-        ("ARG A=1\nFROM base\nRUN echo $A", "ARG of a parent", True),
-        ("FROM alpine\nRUN --mount=from=base,target=/m true", "cached stage", True),
-        ("FROM ${STAGE:-base}", "named by a variable", True),
-        ("RUN --mount=type=cache,target=/c ls /c ${B#v}\nCOPY --chmod=755 a /cd\nFROM ${A:-debian}", "", False),
+        ("COPY --chmod=+x a /", "symbolic --chmod"),
+        ("RUN cat >/a <<END\ntext\nEND", "here-documents"),
+        ("ENV A=${B#v}", "variable modifier"),
+        ("COPY --link .npmrc* ./", ""),
+        ("RUN --mount=type=cache,target=/c ls /c ${B#v}\nCOPY --chmod=755 a /cd\nFROM ${A:-debian}", ""),
     ],
 )
-def test_reports_what_podman_builds_differently(
-    predict: Predict, tmp_path: Path, lines: str, problem: str, needs_compose: bool
-) -> None:
+def test_reports_what_podman_cannot_build(predict: Predict, tmp_path: Path, lines: str, problem: str) -> None:
     (tmp_path / "uv/Dockerfile").write_text(f"FROM alpine AS base\n{lines}")
     facts = {"podman_version": (4, 3, 1), "job_engine_remedy": "", "has_docker_plugin": lambda _: True}
     problems = predict(run("cd uv; docker compose build"), **facts)
     assert [problem in found for found in problems] == [True] * bool(problem), problems
-    assert predict(run("docker build uv"), **facts) == ([] if needs_compose else problems)
+    assert predict(run("docker build uv"), **facts) == problems
 
 
 def test_the_options_of_a_service_have_the_limits_of_docker_run(predict: Predict) -> None:
@@ -433,3 +431,25 @@ def test_programs_that_refuse_root(predict: Predict, tmp_path: Path, script: str
     (tmp_path / "tox.ini").write_text("[testenv]\ndeps = pytest-postgresql")
     assert predict(run(script), runs_as_root=True) == expected
     assert predict(run(script), runs_as_root=False) == []
+
+
+@pytest.mark.parametrize(
+    ("script", "job"),
+    [
+        ("true", "services: {db: {image: db, ports: ['PORT:5432', '99999:1']}}"),
+        ("true", "services: {db: {image: db, options: '--publish=0.0.0.0:PORT:5432'}}"),
+        ("docker run -p PORT:80 app", ""),
+        ("docker compose up", ""),
+    ],
+)
+def test_a_port_in_use_is_reported_on_a_shared_network(
+    predict: Predict, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, job: str
+) -> None:
+    facts = {"level": "host", "has_docker_plugin": lambda _: True, "_restricted_engine": None}
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = str(server.getsockname()[1])
+        (tmp_path / "compose.yml").write_text(f"services: {{app: {{ports: ['{port}:80']}}}}")
+        steps, job = run(script.replace("PORT", port)), job.replace("PORT", port)
+        assert predict(steps, job, **facts) == [f"port {port} is in use on this machine?"]
+        monkeypatch.setattr(Machine, "shares_network", False)
+        assert predict(steps, job, **facts) == []

@@ -10,7 +10,7 @@ from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run
 
 pytestmark = NEEDS_JOB_ENGINE
 
-DOCKERFILE = """
+DOCKERFILE = r"""
 ARG KIND=base GIVEN=wrong
 ARG STAGE="${KIND}-$GIVEN"
 FROM scratch AS Base-given-linux
@@ -22,21 +22,28 @@ VOLUME /data
 RUN mkdir -p /data && touch /data/file
 FROM ${STAGE}-${TARGETOS}
 COPY --from=base-given-linux /bin/busybox /copy
+RUN echo \\
+COPY --link Dockerfile /kept/
+RUN --mount=type=cache,target=/kept true
+RUN test -f /kept/Dockerfile
 COPY absent* /
 COPY Dockerfile .env* /app/
 RUN test $INHERITED$REPLACED = 12 -a -f /data/file -a "$(ls -A /app)" = Dockerfile
 """
 
 
-async def test_a_dockerfile_builds_as_with_buildkit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("command", ["docker build --build-arg GIVEN --tag app .", "docker compose build"])
+async def test_a_dockerfile_builds_as_with_buildkit(tmp_path: Path, command: str) -> None:
     steps = f"""
 - run: |
     {SAVE_BUSYBOX}
-    mv /tmp/root . && GIVEN=given docker build --build-arg GIVEN --tag app .
+    mv /tmp/root . && GIVEN=given {command}
     docker inspect --format '{{{{.Config.Volumes}}}}' app | grep /data
 """
     harness = make_harness(tmp_path / "runner")
-    result = await run(harness, steps, files={"Dockerfile": DOCKERFILE, ".env.example": "", ".dockerignore": ".env*"})
+    files = {"Dockerfile": DOCKERFILE, ".env.example": "", ".dockerignore": ".env*"}
+    files["compose.yml"] = "services: {app: {image: app, build: {args: [GIVEN]}}}"
+    result = await run(harness, steps, files=files)
     assert result.status == "success", harness.log.text
 
 

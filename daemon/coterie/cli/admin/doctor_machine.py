@@ -187,7 +187,7 @@ def check_container_engine(settings: Settings) -> Check:
         return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
     runner_settings = build_runner_settings(settings)
     machine = Machine(runner_settings, get_search_path(runner_settings))
-    if problem := probe_containers(runner_settings, has_own_engine=not machine.job_engine_remedy):
+    if problem := probe_containers(machine):
         fix = "for jobs that need containers, check the requirements in docs/containers.md"
         return Check("containers", "warn", f"{engine} does not work in jobs: {problem}", fix)
     if machine.is_sandboxed and (remedy := machine.job_engine_remedy):

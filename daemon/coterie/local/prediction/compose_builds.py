@@ -22,7 +22,7 @@ class ComposeService:
     """Empty if the command only builds."""
     build: _Mapping
     """Empty if the command does not build the service."""
-    context: str
+    platforms: Sequence[str]
     dockerfile: str
     may_skip_build: bool
     """Whether Compose may find or pull the image instead."""
@@ -55,7 +55,9 @@ def list_compose_services(arguments: Sequence[str], directory: str, files: Repos
             path = os.path.join(context, _get_text(build, "dockerfile") or "Dockerfile")
             dockerfile = _get_text(build, "dockerfile_inline") or files.read(directory, path)
         may_skip = "image" in service and command != "build" and "--build" not in operands
-        yield ComposeService({} if command == "build" else service, build, context, dockerfile, may_skip)
+        listed = list_texts(build.get("platforms")) if command == "build" else []  # other commands build for one
+        platforms = listed or list_texts([service.get("platform")])
+        yield ComposeService({} if command == "build" else service, build, platforms, dockerfile, may_skip)
 
 
 def _read_services(paths: Sequence[str], directory: str, base: str, files: RepositoryFiles) -> dict[str, _Mapping]:
@@ -84,6 +86,10 @@ def _as_mapping(value: object) -> _Mapping:
     mapping = cast("_Mapping", value) if isinstance(value, dict) else {}
     merged = mapping.get("<<")
     return {**cast("_Mapping", merged), **mapping} if isinstance(merged, dict) else mapping
+
+
+def list_texts(value: object) -> list[str]:
+    return [item for item in cast("list[object]", value) if isinstance(item, str)] if isinstance(value, list) else []
 
 
 def _get_text(mapping: _Mapping, key: str) -> str:

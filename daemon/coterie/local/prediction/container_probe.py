@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -15,6 +16,7 @@ from uuid import uuid4
 import trio
 
 from coterie.local.local_artifact_store import LocalArtifactStore
+from coterie.local.prediction.machine import Machine
 from coterie.runner.containers.engine import EngineFailed, NoEngine
 from coterie.runner.containers.job_engine import STOPPED_PREFIX
 from coterie.runner.jobs.contexts import JobAttempt
@@ -29,16 +31,20 @@ from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 PROBE_S_MAX: Final = 90.0
-_PROGRAMS: Final = ("sh", "tail", "getent")
-"""What the runner needs in the image of a job container, and a DNS client."""
+_PROGRAMS: Final = ("sh", "tail", "getent", "sleep")
+"""What the runner needs in the image of a job container, and the programs of the DNS test."""
 _CAUSE_PREFIX: Final = "cause: "
 _CLIENT_SCRIPT: Final = f"""
-fail() {{ echo "{_CAUSE_PREFIX}$1"; exit 1; }}
-output=$(docker exec "$SERVICE" sh -c 'echo reached' 2>&1) && [ "$output" != "${{output#*reached}}" ] ||
-    fail "the docker client does not work in steps: $(echo "${{output:-no output}}" | tail -n 1)"
-docker exec "$SERVICE" getent ahostsv4 probe ||
-    fail "containers cannot resolve each other's names; reinstall aardvark-dns"
+output=$(docker %s 2>&1) && [ "$output" != "${{output#*reached}}" ] && exit
+echo "{_CAUSE_PREFIX}the docker client does not work in steps: $(echo "${{output:-no output}}" | tail -n 1)"
+exit 1
 """
+_DNS_SCRIPT: Final = f"""
+for delay in 0 1 2; do sleep $delay; getent ahostsv4 probe-alias && exit; done
+echo "{_CAUSE_PREFIX}containers cannot resolve each other's names; %s"
+exit 1
+"""
+"""Unlike a service's name, an alias is not in /etc/hosts. Podman's DNS server pauses while any container starts."""
 
 
 class _CauseLog:
@@ -51,41 +57,49 @@ class _CauseLog:
             self.cause = text.partition(": ")[2]
 
 
-def probe_containers(settings: RunnerSettings, *, has_own_engine: bool) -> str:
+def probe_containers(machine: Machine) -> str:
     """Return why jobs cannot use containers, or an empty string if they can. No registry is contacted."""
-    settings = replace(settings, image_dir=None, keep_failed=False, offers_sudo=False)
+    settings = replace(machine.settings, image_dir=None, keep_failed=False, offers_sudo=False)
     directory = Path(tempfile.mkdtemp(prefix="coterie-", dir="/var/tmp" if os.access("/var/tmp", os.W_OK) else None))
     try:
-        return trio.run(_probe, settings, directory, has_own_engine)
+        return trio.run(_probe, settings, directory, not machine.job_engine_remedy, machine.is_sandboxed)
     except (EngineFailed, NoEngine, OSError, UserError) as error:
         return str(error)
     finally:
         remove_tree(directory)
 
 
-async def _probe(settings: RunnerSettings, directory: Path, has_own_engine: bool) -> str:
+async def _probe(settings: RunnerSettings, directory: Path, has_own_engine: bool, is_sandboxed: bool) -> str:
     jobs, image = JobRunner(directory / "work", settings), f"localhost/coterie-probe:{uuid4().hex[:12]}"
     engine = await jobs.engines.find()
     await trio.to_thread.run_sync(_write_image, directory / "image.tar", image)
     await engine.query("import", str(directory / "image.tar"), image)
     try:
         with trio.move_on_after(PROBE_S_MAX):
-            problem = await _run_job(jobs, "container", {"container": image, "steps": [{"run": ":"}]}, directory)
-            if problem or not (has_own_engine and engine.is_podman):
-                return problem
-            return await _run_job(jobs, "client", _build_client_job(image), directory)
+            for name, job in _list_jobs(image, engine.is_podman, has_own_engine, is_sandboxed):
+                if problem := await _run_job(jobs, name, job, directory):
+                    return problem
+            return ""
         return f"the container did not start within {PROBE_S_MAX:g} s"
     finally:
         with trio.CancelScope(shield=True):
             await engine.query("rmi", image)
 
 
-def _build_client_job(image: str) -> dict[str, Json]:
-    """Return a job that uses its own engine from a step. A service can find its own name only through DNS."""
-    return {
-        "services": {"probe": {"image": image, "entrypoint": "tail -f /dev/null"}},
-        "steps": [{"run": _CLIENT_SCRIPT, "env": {"SERVICE": "${{ job.services.probe.id }}"}}],
+def _list_jobs(
+    image: str, is_podman: bool, has_own_engine: bool, is_sandboxed: bool
+) -> Iterator[tuple[str, dict[str, Json]]]:
+    services: Json = {
+        "probe": {"image": image, "entrypoint": "tail -f /dev/null", "options": "--network-alias probe-alias"}
     }
+    dns_script = _DNS_SCRIPT % ("reinstall aardvark-dns" if is_podman else "check Docker's networks")
+    yield "container", {"container": image, "services": services, "steps": [{"run": dns_script}]}
+    client_reaches_services = has_own_engine if is_podman else not is_sandboxed
+    if client_reaches_services:
+        script = _CLIENT_SCRIPT % "exec ${{ job.services.probe.id }} sh -c 'echo reached'"
+        yield "client", {"services": services, "steps": [{"run": script}]}
+    elif has_own_engine:
+        yield "client", {"steps": [{"run": _CLIENT_SCRIPT % "version --format reached"}]}
 
 
 async def _run_job(jobs: JobRunner, name: str, job: dict[str, Json], directory: Path) -> str:

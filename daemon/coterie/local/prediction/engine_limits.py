@@ -7,12 +7,12 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
-from coterie.local.prediction.compose_builds import ComposeService, list_compose_services
-from coterie.local.prediction.dockerfile_limits import BUILD_FIRST, find_dockerfile_limits, find_empty_copies
+from coterie.local.prediction.compose_builds import ComposeService, list_compose_services, list_texts
+from coterie.local.prediction.dockerfile_limits import find_dockerfile_limits
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
-from coterie.runner.job_helpers.buildx.dockerfile import MOUNT_TARGET, adapt_dockerfile, list_flags
+from coterie.runner.job_helpers.buildx.dockerfile import list_flags
 from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
 from coterie.sandbox.processes.network_config import TUN_DEVICE
@@ -22,6 +22,7 @@ from coterie_protocols.errors import UserError
 BUILD_CHARS_MAX: Final = 8192
 """A build with longer arguments is not inspected, because parsing them takes quadratic time."""
 _USE_DOCKER: Final = "use a machine with Docker and `isolation: host`"
+_BUILD_FIRST: Final = "build the image with `docker build` first, under the name in the service's `image`"
 _COMMANDS: Final = (("pause",), ("top",), ("update",), ("compose", "pause"), ("compose", "top"), ("swarm", "init"))
 """The other commands of Swarm are left out, because workflows use them to deploy to another daemon."""
 _RESERVED_NETWORKS: Final = ("container", "ns", "podman", "private", "slirp4netns")
@@ -30,13 +31,11 @@ _INSTALL_EMULATORS: Final = "apt install qemu-user-static"
 _PLATFORM: Final = re.compile(r" --platform[ =](\S+)")
 _RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
 _NEWER_FLAGS: Final = (
-    ("a relative mount target", rb"""RUN %b["']?[^/$"']""" % MOUNT_TARGET, (4, 4)),
     ("RUN --network", rb"RUN --network=", (4, 5)),
     ("--checksum", rb"ADD --checksum=", (4, 8)),
     ("--start-interval", rb"HEALTHCHECK --start-interval=", (5, 2)),
     ("--exclude", rb"(?:COPY|ADD) --exclude=", (5, 3)),
     ("--parents", rb"COPY --parents\b", (5, 5)),
-    ("--link", rb"(?:COPY|ADD) --link\b", (5, 6)),
     ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", (6, 0)),
 )
 """Flags in Dockerfiles, with the first Podman that has each. Source: Buildah's CHANGELOG.md."""
@@ -61,7 +60,7 @@ def find_engine_limits(
 
     `networks` has the network of each container that the job has started so far, by name, and is updated.
     """
-    words = ("compose", *call.arguments) if call.program == "docker-compose" else call.arguments
+    words = call.engine_arguments
     if words[:2] in (("buildx", "bake"), ("buildx", "imagetools")):
         yield _report_missing(words[:2], "use `docker buildx build`, or a machine with Docker and `isolation: host`")
     if words[:1] in (("buildx",), ("builder",), ("container",), ("image",)):
@@ -72,9 +71,6 @@ def find_engine_limits(
     elif words[:1] == ("compose",):
         for service in list_compose_services(words[1:], call.directory, files):
             yield from _inspect_service(service, machine)
-            if service.dockerfile and (context := files.find_directory(call.directory, service.context)):
-                ignored = files.read(context, ".dockerignore")
-                yield from find_empty_copies(service.dockerfile, context, ignored, machine.podman_version)
     elif words[:2] == ("network", "create"):
         for name in filter(words.__contains__, _RESERVED_NETWORKS):
             yield Obstacle("tool", f"Podman reserves the network name {name}", "give the network another name")
@@ -116,8 +112,12 @@ def find_container_limits(words: Sequence[str], variables: Mapping[str, str], ma
         yield _report_missing((words[0], "--pid host"))
     if any(word.partition("=")[0] == "--link" for word in words):
         yield _report_missing((words[0], "--link"), "connect the containers with `docker network create`")
-    if missing := _list_missing_emulators(_PLATFORM.findall(text), machine):
-        yield Obstacle("tool", f"this machine has no emulator to run {missing}", _INSTALL_EMULATORS, words[0] != "run")
+    yield from _inspect_platforms(_PLATFORM.findall(text), machine, is_conditional=words[0] != "run")
+
+
+def _inspect_platforms(platforms: Sequence[str], machine: Machine, *, is_conditional: bool) -> Iterator[Obstacle]:
+    if missing := _list_missing_emulators(platforms, machine):
+        yield Obstacle("tool", f"this machine has no emulator to run {missing}", _INSTALL_EMULATORS, is_conditional)
 
 
 def _list_missing_emulators(platforms: Sequence[str], machine: Machine) -> str:
@@ -130,36 +130,36 @@ def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
 
 
 def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obstacle]:
-    for obstacle in _inspect_syntax(service.dockerfile, machine, is_compose=True):
+    for obstacle in _inspect_dockerfile(service.dockerfile, service.platforms, machine):
         yield replace(obstacle, is_conditional=obstacle.is_conditional or service.may_skip_build)
     for key in filter(service.build.get, _BUILDKIT_KEYS):
         yield Obstacle(
-            "tool", f"Compose cannot build with `{key}` in the job's own engine", BUILD_FIRST, service.may_skip_build
+            "tool", f"Compose cannot build with `{key}` in the job's own engine", _BUILD_FIRST, service.may_skip_build
         )
+    if service.build and len(service.platforms) > 1:
+        problem = "Compose cannot build for several platforms at once in the job's own engine"
+        yield Obstacle("tool", problem, _BUILD_FIRST, service.may_skip_build)
+    if service.settings:
+        yield from _inspect_platforms(service.platforms, machine, is_conditional=True)
     if service.settings.get("init") == "true" and not machine.has_container_init:
         yield _NO_INIT
-    links = service.settings.get("links")
-    if isinstance(links, list) and any(isinstance(link, str) and len(set(link.split(":"))) > 1 for link in links):
+    if any(len(set(link.split(":"))) > 1 for link in list_texts(service.settings.get("links"))):
         fix = "move the alias to `aliases` in the `networks` of the other service"
         yield Obstacle("tool", "Compose's `links` cannot have an alias in the job's own engine", fix)
 
 
-def _inspect_syntax(dockerfile: str, machine: Machine, *, is_compose: bool) -> Iterator[Obstacle]:
+def _inspect_dockerfile(dockerfile: str, platforms: Sequence[str], machine: Machine) -> Iterator[Obstacle]:
     content = dockerfile.encode(errors="replace")
-    yield from find_dockerfile_limits(content, machine.podman_version, is_compose=is_compose)
-    adapted = list_flags(adapt_dockerfile(content, "", has_labels=False, marks_targets=True)[0])
-    original = list_flags(content) if is_compose else []
+    yield from find_dockerfile_limits(content, machine.podman_version)
+    flags = list_flags(content)
     for name, pattern, version in _NEWER_FLAGS:
-        if not (
-            any(re.match(pattern, flag) for flag in (*adapted, *original)) and () < machine.podman_version < version
-        ):
-            continue
-        upgrade = f"install Podman {version[0]}.{version[1]} or later"
-        if any(re.match(pattern, flag) for flag in adapted):
-            yield Obstacle("tool", f"a Dockerfile has {name}, which this Podman lacks", f"avoid {name}, or {upgrade}")
-        else:
-            fix = f"avoid {name}, build the image with `docker build`, or {upgrade}"
-            yield Obstacle("tool", f"Compose builds a Dockerfile with {name}, which this Podman lacks", fix)
+        if any(re.match(pattern, flag) for flag in flags) and () < machine.podman_version < version:
+            fix = f"avoid {name}, or install Podman {version[0]}.{version[1]} or later"
+            yield Obstacle("tool", f"a Dockerfile has {name}, which this Podman lacks", fix)
+    if _RUN.search(dockerfile) and (missing := _list_missing_emulators(platforms, machine)):
+        # A Dockerfile that cross-compiles runs its commands on the machine's own platform.
+        problem = f"this machine has no emulator to build for {missing}"
+        yield Obstacle("tool", problem, _INSTALL_EMULATORS, is_conditional="BUILDPLATFORM" in dockerfile)
     yield from _inspect_users(_IMAGE_USER.findall(dockerfile), machine)
 
 
@@ -181,8 +181,4 @@ def _inspect_build(
             yield Obstacle("tool", f"the job's own engine refuses a build ({error.message})", _USE_DOCKER)
         return
     dockerfile = files.read(directory, options.file or os.path.join(options.context, "Dockerfile"))
-    yield from _inspect_syntax(dockerfile, machine, is_compose=False)
-    if _RUN.search(dockerfile) and (missing := _list_missing_emulators(options.platforms, machine)):
-        # A Dockerfile that cross-compiles runs its commands on the machine's own platform.
-        problem = f"this machine has no emulator to build for {missing}"
-        yield Obstacle("tool", problem, _INSTALL_EMULATORS, is_conditional="BUILDPLATFORM" in dockerfile)
+    yield from _inspect_dockerfile(dockerfile, options.platforms, machine)

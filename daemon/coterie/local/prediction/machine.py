@@ -62,6 +62,12 @@ class Machine:
     def is_sandboxed(self) -> bool:
         return isinstance(self._isolation, IsolationFailed) or self._isolation.level != "host"
 
+    @property
+    def shares_network(self) -> bool:
+        if isinstance(self._isolation, IsolationFailed):
+            return False
+        return self._isolation.confinement.network and self._isolation.plan_job_network() is None
+
     def has_program(self, name: str) -> bool:
         return shutil.which(name, path=self.search_path) is not None
 

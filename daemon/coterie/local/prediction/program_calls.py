@@ -53,6 +53,11 @@ class ProgramCall:
     directory: str = "."
     variables: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
 
+    @property
+    def engine_arguments(self) -> tuple[str, ...]:
+        """The arguments of a container engine's client, with `docker-compose` read as `docker compose`."""
+        return ("compose", *self.arguments) if self.program == "docker-compose" else self.arguments
+
 
 class RepositoryFiles:
     """The files that the steps of one job call. They are empty once `JOB_BYTES_MAX` is used up."""
@@ -68,11 +73,6 @@ class RepositoryFiles:
         data = read_guarded(self._root / _join(directory, path), self._root, FILE_BYTES_MAX) or b""
         self._remaining_bytes -= max(len(data), _READ_BYTES_MIN)
         return data.decode("utf-8", "replace")
-
-    def find_directory(self, directory: str, path: str) -> str:
-        """Return the absolute path of a directory of the repository, or an empty string."""
-        joined = self._root / _join(directory, path)
-        return str(joined) if os.path.isdir(joined) and joined.resolve().is_relative_to(self._root) else ""
 
     def charge(self, text: str) -> str:
         """Count text that was expanded from a file as if it had been read. Return it if it is within the limit."""

@@ -12,6 +12,7 @@ from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
+from coterie.local.prediction.published_ports import find_unavailable_ports, list_published_ports
 from coterie.runner.built_in.docker_build import DEFAULT_CONTEXT
 from coterie.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
@@ -124,6 +125,8 @@ class StepInspector:
             yield Obstacle("service", "steps have no container engine in this machine's sandbox", remedy)
         if self._in_container or (needs_engine and remedy):  # the remedy may provide the client too
             return
+        if machine.shares_network:
+            yield from find_unavailable_ports(list_published_ports(call, self._files), machine)
         has_own_engine = machine.is_sandboxed and not remedy
         if has_own_engine and needs_engine and not machine.podman_version:
             # The job's engine has its own storage and settings, so the cause may not affect it.
@@ -213,8 +216,7 @@ def _list_started_services(call: ProgramCall) -> list[str]:
 
 def _needs_engine(call: ProgramCall) -> bool:
     """Return False for a command that the client handles alone, such as `docker compose -f FILE config`."""
-    is_compose = call.program == "docker-compose" or call.arguments[:1] == ("compose",)
-    if is_compose:
+    if call.engine_arguments[:1] == ("compose",):
         return "config" not in call.arguments[-3:] and call.arguments[-1:] not in (("version",), ("--version",))
     return call.arguments[:1] != () and call.arguments[0] not in _WITHOUT_ENGINE and call.arguments[1:2] != ("version",)
 

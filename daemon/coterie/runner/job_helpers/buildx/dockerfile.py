@@ -9,7 +9,7 @@ from coterie.runner.job_helpers.buildx.stages import list_stage_names
 
 _LINK_FLAG: Final = re.compile(rb"^([ \t]*(?:COPY|ADD)(?:[ \t]+--\S+)*?)[ \t]+--link(?:=\w+)?(?=\s)", re.I | re.M)
 _ONBUILD: Final = re.compile(rb"^[ \t]*ONBUILD\s", re.I | re.M)
-MOUNT_TARGET: Final = rb"""--mount=(?!\S*type=ssh)(?:\S*,|["'])?(?:target|dst|destination)="""
+_MOUNT_TARGET: Final = rb"""--mount=(?!\S*type=ssh)(?:\S*,|["'])?(?:target|dst|destination)="""
 """That of an SSH agent is excluded, because Podman copies it to SSH_AUTH_SOCK."""
 _MOUNT_SPELLINGS: Final = (
     (rb"--mount=(?!\S*(?:type=|[$\"']))", b"--mount=type=bind,"),  # Podman 4.3 repeats the previous mount's type
@@ -22,7 +22,7 @@ _MOUNT_SPELLINGS: Final = (
 def adapt_dockerfile(content: bytes, target: str, *, has_labels: bool, marks_targets: bool) -> tuple[bytes, str]:
     """Return the Dockerfile to build, and its target stage. For `marks_targets`, see mount_targets.py."""
     content = _LINK_FLAG.sub(rb"\1", content)  # an optimization, which most versions of Podman reject
-    content = format_instructions(_adapt_mounts(item, marks_targets) for item in parse_instructions(content))
+    content = format_instructions(_adapt_mounts(_end_line(item), marks_targets) for item in parse_instructions(content))
     names = list_stage_names(parse_instructions(content))
     stage = next((name.decode() for name in names if name.lower() == target.encode().lower()), "")
     # Podman 4 keeps the labels of a cached image, unless the target is the last stage.
@@ -36,9 +36,15 @@ def list_flags(content: bytes) -> list[bytes]:
     return [b"%b %b" % (item.name, flag) for item in parse_instructions(content) for flag in item.flags.split()]
 
 
+def _end_line(instruction: Instruction) -> Instruction:
+    """Podman continues a line even after an escaped backslash, so an empty string is appended to it."""
+    suffix = b'""' if instruction.arguments.endswith(b"\\\\") else b""
+    return instruction.rewrite(instruction.flags, instruction.arguments + suffix)
+
+
 def _adapt_mounts(instruction: Instruction, marks_targets: bool) -> Instruction:
     flags = instruction.flags
-    adapted = re.sub(MOUNT_TARGET, rb"\g<0>" + PREFIX.encode(), flags) if marks_targets else flags
+    adapted = re.sub(_MOUNT_TARGET, rb"\g<0>" + PREFIX.encode(), flags) if marks_targets else flags
     for pattern, replacement in _MOUNT_SPELLINGS:
         adapted = re.sub(pattern, replacement, adapted)
     return instruction.rewrite(adapted, instruction.arguments) if instruction.name == b"RUN" else instruction

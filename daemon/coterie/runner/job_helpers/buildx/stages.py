@@ -57,7 +57,7 @@ def _expand(word: bytes, values: Mapping[bytes, bytes]) -> bytes:
     return value if len(value) <= VALUE_BYTES_MAX else _UNKNOWN
 
 
-def split_stages(instructions: Sequence[Instruction]) -> list[list[Instruction]]:
+def _split_stages(instructions: Sequence[Instruction]) -> list[list[Instruction]]:
     """Return the instructions before the first FROM, followed by those of each stage."""
     stages: list[list[Instruction]] = [[]]
     for instruction in instructions:
@@ -69,19 +69,19 @@ def split_stages(instructions: Sequence[Instruction]) -> list[list[Instruction]]
 
 def inherit_arguments(instructions: Sequence[Instruction]) -> Iterator[Instruction]:
     """Repeat the ARG instructions of a stage in those that are based on it, unless ENV has replaced the argument."""
-    header, *stages = split_stages(instructions)
+    header, *stages = _split_stages(instructions)
     yield from header
     declared: dict[bytes, list[Instruction]] = {}
     for start, *body in stages:
         base, *rest = start.arguments.split()
         stage = [start, *declared.get(base, ()), *body]
         yield from stage if body else [start]
-        variables = {name for item in body if item.name == b"ENV" for name in list_names(item)}
-        arguments = [item for item in stage if item.name == b"ARG" and not variables.issuperset(list_names(item))]
+        variables = {name for item in body if item.name == b"ENV" for name in _list_names(item)}
+        arguments = [item for item in stage if item.name == b"ARG" and not variables.issuperset(_list_names(item))]
         declared |= dict.fromkeys(rest[1:], arguments)
 
 
-def list_names(instruction: Instruction) -> list[bytes]:
+def _list_names(instruction: Instruction) -> list[bytes]:
     """Return the names that an ARG or ENV instruction defines."""
     return [word.partition(b"=")[0] for word in WORD.findall(instruction.arguments)]
 
@@ -90,7 +90,7 @@ def list_stage_names(instructions: Sequence[Instruction]) -> list[bytes]:
     return [name for item in instructions if item.name == b"FROM" for name in item.arguments.split()[2:]]
 
 
-def list_mounted_stages(instructions: Sequence[Instruction]) -> list[bytes]:
+def _list_mounted_stages(instructions: Sequence[Instruction]) -> list[bytes]:
     """Return the stages that RUN mounts, and from which nothing is copied."""
     uses = {(item.name, name) for item in instructions for name in _STAGE_REFERENCE.findall(item.flags)}
     names = list_stage_names(instructions)
@@ -102,15 +102,15 @@ def complete_mounted_stages(instructions: Sequence[Instruction]) -> list[Instruc
 
     The stage that this adds for such instructions is never built, and changes no number that another stage can use.
     """
-    copies = b"".join(b"COPY --from=%b / /\n" % name for name in list_mounted_stages(instructions))
-    start = len(instructions) - len(split_stages(instructions)[-1])
+    copies = b"".join(b"COPY --from=%b / /\n" % name for name in _list_mounted_stages(instructions))
+    start = len(instructions) - len(_split_stages(instructions)[-1])
     unused = parse_instructions(b"FROM scratch\n" + copies) if copies else []
     return [*instructions[:start], *unused, *instructions[start:]]
 
 
 def postpone_volumes(instructions: Sequence[Instruction]) -> Iterator[Instruction]:
     """Move VOLUME after the last RUN of its stage, because Podman 4 discards what RUN writes to a volume."""
-    for stage in split_stages(instructions):
+    for stage in _split_stages(instructions):
         end = max((number + 1 for number, item in enumerate(stage) if item.name == b"RUN"), default=0)
         yield from sorted(stage[:end], key=lambda item: item.name == b"VOLUME")
         yield from stage[end:]
