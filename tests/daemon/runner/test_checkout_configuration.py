@@ -6,6 +6,8 @@ from threading import Thread
 
 import pytest
 
+from coterie.runner.job_helpers.git_program import Git
+from coterie_protocols.errors import UserError
 from support.checkout_harness import CheckoutHarness, run_git
 
 CHECKOUT = "- uses: actions/checkout@v5\n"
@@ -186,3 +188,27 @@ async def test_another_repository_can_use_sha256(harness: CheckoutHarness, tmp_p
     steps = configure_machine(f"git config --system url.file://{tool}.insteadOf http://127.0.0.1:1/its/tool")
     steps += CHECKOUT + f"  with: {{repository: its/tool, ref: '{ref}', github-server-url: 'http://127.0.0.1:1'}}\n"
     await harness.assert_succeeds(steps + "- run: test $(cat name) = tool && git fsck")
+
+
+@pytest.mark.needs_tool("git-lfs")
+@pytest.mark.parametrize("is_submodule", [False, True])
+async def test_lfs_files_below_the_top_level_get_filters(
+    harness: CheckoutHarness, tmp_path: Path, is_submodule: bool
+) -> None:
+    if is_submodule:
+        run_git(tmp_path, "init", "-q", "-b", "main", str(module := tmp_path / "module"))
+        commit_large_file(module)
+        run_git(harness.root, "-c", "protocol.file.allow=always", "submodule", "add", "-q", f"file://{module}", "data")
+        run_git(harness.root, "commit", "-qm", "module")
+    else:
+        (harness.root / "data").mkdir()
+        commit_large_file(harness.root / "data")
+    run_git(harness.root, "push", "-q", "origin", "main")
+    script = '- run: cd data; grep ^oid model.bin; git lfs pull; test "$(cat model.bin)" = weights'
+    await harness.assert_succeeds(configure_machine() + CHECKOUT + "  with: {submodules: true}\n" + script)
+
+
+def test_an_error_starts_with_the_warning_of_ssh(tmp_path: Path) -> None:
+    ssh = r"printf '@@@@\r\n@  WARNING: CHANGED  @\r\n@@@@\r\n' >&2; false"
+    with pytest.raises(UserError, match=r"^git ls-remote failed: WARNING: CHANGED\s+fatal"):
+        Git(tmp_path).run("ls-remote", "git@localhost:a", env={"GIT_SSH_COMMAND": ssh})

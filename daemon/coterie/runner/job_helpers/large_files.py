@@ -31,14 +31,24 @@ def provide_filters(git: Git, system_settings: Iterable[tuple[str, str]]) -> Non
     Without them, `git lfs pull` leaves the pointers. They apply only at this path, because containers that lack git-lfs
     see the repository at another.
     """
-    attributes, setting = git.directory / ".gitattributes", "filter.lfs.clean"
-    if not os.path.isfile(attributes) or attributes.is_symlink() or b"filter=lfs" not in attributes.read_bytes():
-        return
-    if setting in dict(system_settings) or not shutil.which("git-lfs") or git.query("config", setting):
+    setting = "filter.lfs.clean"
+    if (
+        setting in dict(system_settings)
+        or not shutil.which("git-lfs")
+        or not _may_use_lfs(git)
+        or git.query("config", setting)
+    ):
         return
     (file := git.directory / ".git" / "lfs-filters").write_text(_FILTERS)
     pattern = re.sub(r"[*?[\\]", r"\\\g<0>", str(git.directory.resolve()))
     git.run("config", "--global", f"includeIf.gitdir:{pattern}/.path", str(file))
+
+
+def _may_use_lfs(git: Git) -> bool:
+    """Any submodule counts, because a step can check it out later."""
+    if os.path.lexists(git.directory / ".gitmodules"):
+        return True
+    return bool(git.query("grep", "--files-with-matches", "filter=lfs", "--", ":(glob)**/.gitattributes"))
 
 
 def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None, is_staged: bool) -> None:
