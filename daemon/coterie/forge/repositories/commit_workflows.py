@@ -23,6 +23,7 @@ from coterie.forge.repositories.commit_files import list_workflow_files, pack_co
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
+from coterie.forge.repositories.host_outages import RETRY_S_MAX, HostOutages
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import read_commit
@@ -30,6 +31,7 @@ from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
+from coterie.runner.actions.action_errors import CalledWorkflowUnavailable
 from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed, explain_os_error
 from coterie.system.error_boundaries import InternalError, contain_errors
@@ -86,6 +88,8 @@ class CommitWorkflows:
     subscription: Subscription
     git: GitRepository
     synced: int = 0
+    outages: HostOutages | None = None
+    """None for a command, which reports a temporary failure instead of retrying."""
     _trees: dict[str, str] = field(default_factory=dict[str, str])
     _files: dict[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
     _archives: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
@@ -166,8 +170,18 @@ class CommitWorkflows:
 
     async def build_run(self, path: str, event: RepositoryEvent, earlier: int = 0) -> Submit:
         """Plan one workflow, of which `earlier` runs are planned but not submitted. Raise UserError on failure."""
-        with _contain_planning_errors(path):
+        with _contain_planning_errors(path), self._retry_during_outage():
             return await self._build_run(path, event, earlier)
+
+    @contextmanager
+    def _retry_during_outage(self) -> Generator[None]:
+        """Raise TryLater if a called workflow is unavailable, unless that has lasted too long."""
+        try:
+            yield
+        except CalledWorkflowUnavailable as error:
+            if self.outages is not None and self.outages.record(error.host):
+                raise TryLater(error.message, f"polls try again for up to {RETRY_S_MAX:g} s") from None
+            raise
 
     async def _build_run(self, path: str, event: RepositoryEvent, earlier: int) -> Submit:
         files = await self.read_files(event.commit)
@@ -282,7 +296,7 @@ class CommitWorkflows:
             names.add(name)
             request = self.build_request(path, {**files, path: text}, event)
             try:
-                with _contain_planning_errors(path):
+                with _contain_planning_errors(path), self._retry_during_outage():
                     await registry.ensure_registered(
                         name,
                         replace(request, git=request.git | RunMetadata(repository_owner_id=owner_id).drop_empty()),

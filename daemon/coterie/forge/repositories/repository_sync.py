@@ -20,6 +20,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStar
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitReadError
+from coterie.forge.repositories.host_outages import HostOutages
 from coterie.forge.repositories.job_pushes import JobPushes, OpenRecords
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
@@ -79,6 +80,7 @@ class SyncState:
     compared: object = None
     """The refs and cursors that were last found to agree."""
     memory: PollMemory = field(default_factory=PollMemory)
+    outages: HostOutages = field(default_factory=HostOutages)
     open_records: OpenRecords = field(default_factory=OpenRecords)
     approvals: set[RunId] = field(default_factory=set[RunId])
     registered_from: object = None
@@ -180,6 +182,8 @@ class RepositorySync:
             log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
         state.problem, state.at_ms, state.approvals = problem, unix_ms(), progress.approvals
         is_complete = state.is_complete = not problem and not recorder.is_incomplete and recorder.repeat_at == inf
+        if is_complete:
+            state.outages.forget_short()
         is_settled = is_complete and state.version == version and recorder.read_at >= state.version_seen_at + lag_s
         if state.version != version or not is_complete:
             state.version, state.version_seen_at = version if is_complete else "", recorder.read_at
@@ -241,7 +245,7 @@ class RepositorySync:
         progress.notices["token"] = subscription.notice
         if not state.refs and list_recorded_refs(cursors) and not recorder.confirm_absence("refs"):
             return  # otherwise every ref would count as a new push when it returns
-        workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced)
+        workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced, state.outages)
         job_pushes, logins = (
             JobPushes(self.starter.peer, repository.id, overdue),
             {key: item.login for key, item in pushers.items()},

@@ -12,7 +12,12 @@ from typing import Final
 
 import trio
 
-from coterie.runner.actions.action_errors import ActionNotFound, ActionUnreachable
+from coterie.runner.actions.action_errors import (
+    ActionNotFound,
+    ActionUnreachable,
+    CalledWorkflowUnavailable,
+    TemporaryFetchError,
+)
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.actions.reporting_actions import find_matching_pattern, format_skip_caveat
 from coterie.runner.built_in import is_built_in, load_built_in
@@ -353,37 +358,23 @@ async def load_called_workflows(
     `read_local` reads workflows of the same repository, whose names start with `./`. Other workflows come from the same
     sources as actions and are downloaded under `staging_dir`. If a source is unreachable, `fallback` supplies a
     replacement from the name, the reason and the workflows loaded so far. Raise UserError if a repository cannot be
-    resolved, or if it is unreachable and there is no `fallback`.
+    resolved, which is a CalledWorkflowUnavailable if the failure is temporary.
     """
     called = CalledWorkflowCollector(text)
     for name in called.iter_pending():
-        try:
-            content = (
-                read_local(name)
-                if name.startswith("./")
-                else await _load_remote_workflow(name, sources, staging_dir, write)
-            )
-        except ActionUnreachable as error:
-            if fallback is None:
+        content = None
+        if name.startswith("./"):
+            content = read_local(name)
+        elif isinstance(reference := read_reference(name), RepositoryAction):
+            try:
+                directory = sources.find_override(reference) or await sources.download(reference, staging_dir, write)
+                content = read_workflow_in_tree(directory, reference.path)
+            except TemporaryFetchError as error:
+                if fallback is None or not isinstance(error, ActionUnreachable):
+                    raise CalledWorkflowUnavailable(str(error), reference.host) from None
+                content = fallback(name, str(error), {"": text, **called.sources})
+            except ActionNotFound as error:
                 raise UserError(str(error)) from None
-            content = fallback(name, str(error), {"": text, **called.sources})
         if content is not None:
             called.add(name, content)
     return called.sources
-
-
-async def _load_remote_workflow(
-    name: str, sources: ActionSources, staging_dir: Path, write: Callable[[str], None]
-) -> str | None:
-    reference = read_reference(name)
-    if not isinstance(reference, RepositoryAction):
-        return None
-    directory = sources.find_override(reference)
-    if directory is None:
-        try:
-            directory = await sources.download(reference, staging_dir, write)
-        except ActionUnreachable:
-            raise
-        except ActionNotFound as error:
-            raise UserError(str(error)) from None
-    return read_workflow_in_tree(directory, reference.path)

@@ -25,7 +25,7 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.formats.hosts import is_loopback_host
-from coterie.runner.actions.action_errors import ActionNotFound, ActionUnreachable
+from coterie.runner.actions.action_errors import ActionNotFound, ActionUnreachable, TemporaryFetchError
 from coterie.runner.actions.action_git import (
     FETCH_S_MAX,
     PUBLIC_COMMIT_MARKER,
@@ -58,6 +58,10 @@ _NO_NETWORK: Final = re.compile(
     "|No route to host|git timed out after",
 )
 """Git errors that indicate a network failure rather than a server error."""
+_TEMPORARY: Final = re.compile(
+    rf"{_NO_NETWORK.pattern}|(?:returned error:|HTTP|HTTP code|failed, response) (?:408|429|5\d\d)|RPC failed; curl"
+    "|Empty reply from server|Operation timed out|early EOF|hung up unexpectedly|non-properly terminated"
+)
 _ACCESS_DENIED: Final = re.compile(
     "Authentication failed|could not read (?:Username|Password)|repository '.*' not found|returned error: 40[134]"
     "|transport '.*' not allowed"
@@ -285,7 +289,7 @@ class ActionSources:
     def _build_fetch_error(self, message: str, action: RepositoryAction) -> ActionNotFound:
         is_denied = _ACCESS_DENIED.search(message)
         error_class = (
-            ActionUnreachable if _NO_NETWORK.search(message) else _AccessDenied if is_denied else ActionNotFound
+            ActionUnreachable if _NO_NETWORK.search(message) else _AccessDenied if is_denied else _classify(message)
         )
         hint = f"{_CREDENTIALS_HINT}. " if is_denied and self.is_trusted and not self.uses_credentials else ""
         if _UNTRUSTED_CERTIFICATE.search(message):
@@ -338,7 +342,11 @@ async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_d
     except GitFailed as error:
         if _ACCESS_DENIED.search(str(error)):
             return None
-        raise ActionNotFound(f"Unable to fetch the private action `{action}`: {error}") from None
+        raise _classify(str(error))(f"Unable to fetch the private action `{action}`: {error}") from None
+
+
+def _classify(message: str) -> type[ActionNotFound]:
+    return TemporaryFetchError if _TEMPORARY.search(message) else ActionNotFound
 
 
 def _is_marked(marker: Path, url: str) -> bool:
