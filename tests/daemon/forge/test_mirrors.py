@@ -9,6 +9,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from coterie.forge.sync.mirrors import Mirrors
 from coterie_protocols.scheduling.repositories import Repository
+from support.git_repository import WorkTree
 
 DAY_S = 86_400
 
@@ -40,3 +41,18 @@ async def test_fetches_into_one_mirror_take_turns(tmp_path: Path, monkeypatch: p
         assert len(started) == 2
         may_finish.set()
     assert sum("fetch" in arguments for arguments in started) == 3
+
+
+@pytest.mark.parametrize("protocol", [0, 2])
+async def test_a_mirror_has_the_object_format_of_its_repository(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, protocol: int
+) -> None:
+    monkeypatch.setenv("GIT_CONFIG_PARAMETERS", f"'protocol.version={protocol}'")
+    mirrors = Mirrors(tmp_path / "mirrors")
+    for name in ("sha256", "sha1"):  # the second repository replaces the first
+        WorkTree(tmp_path).git("init", "--initial-branch=trunk", f"--object-format={name}", name)
+        repository = Repository("app", "app", "added", "git", url=(tmp_path / name).as_uri(), default_branch="trunk")
+        await mirrors.fetch_record(repository, None, None)
+        commit = WorkTree(tmp_path / name).commit({"a": "1"})
+        mirror = await mirrors.fetch_record(repository, None, None)
+        assert await mirror.query_line("rev-parse", "HEAD^{commit}") == commit

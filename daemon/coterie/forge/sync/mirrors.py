@@ -14,6 +14,7 @@ from coterie.forge.hosts import Host
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.pushes import BRANCH, TAG
 from coterie.forge.tokens import Token, build_git_authorization
+from coterie.runner.job_helpers.git_program import build_init_options
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.source.git.git_command import GitFailed, git
 from coterie.system.disk import translate_disk_errors
@@ -28,6 +29,7 @@ _GIT_CONFIG: Final = ("http.followRedirects=false", "gc.autoDetach=false", "tran
 _CONFIG_ARGUMENTS: Final = tuple(argument for setting in _GIT_CONFIG for argument in ("-c", setting))
 _DELETED_SUFFIX: Final = ".gone"
 _ADDED_DIR: Final = "+added"
+_OTHER_OBJECT_FORMAT: Final = re.compile("mismatched algorithms|does not support this repository's object format")
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]+")
 
 
@@ -111,24 +113,17 @@ class Mirrors:
         self, repository: Repository, host: Host | None, token: Token | None, refspecs: Sequence[str]
     ) -> GitRepository:
         git_dir = self.locate(repository)
-        git_dir_arg, head = f"--git-dir={git_dir}", BRANCH + repository.default_branch
+        env = _build_auth_environment(host, token) if host else {}
         try:
-            if not (git_dir / "HEAD").exists():
-                git_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-                await git("init", "--quiet", "--bare", "--template=", str(git_dir), timeout_s=LOCAL_S_MAX)
-            if repository.default_branch and (git_dir / "HEAD").read_bytes() != f"ref: {head}\n".encode():
-                await git(git_dir_arg, "symbolic-ref", "HEAD", head, timeout_s=LOCAL_S_MAX)
-            fetch = ("fetch", "--quiet", "--prune", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules")
-            await git(
-                *_CONFIG_ARGUMENTS,
-                git_dir_arg,
-                *fetch,
-                "--",
-                repository.url,
-                *(refspecs or _REFSPECS),
-                timeout_s=FETCH_S_MAX,
-                env=_build_auth_environment(host, token) if host else {},
-            )
+            try:
+                await _fetch(git_dir, repository, refspecs, env)
+            except GitFailed as error:
+                if not _OTHER_OBJECT_FORMAT.search(str(error)):
+                    raise
+                # The format is not known in advance: an empty repository has no ID that would show it.
+                refs = await git(*_CONFIG_ARGUMENTS, "ls-remote", "--", repository.url, timeout_s=LOCAL_S_MAX, env=env)
+                await trio.to_thread.run_sync(remove_tree, git_dir)
+                await _fetch(git_dir, repository, refspecs, env, build_init_options(refs.partition("\t")[0]))
             os.utime(git_dir)  # mark the mirror as used, even if Git wrote nothing
         except GitFailed as error:
             message = token.redact(str(error)) if token else str(error)
@@ -152,6 +147,25 @@ class Mirrors:
                     git_dir.rename(git_dir.with_suffix(_DELETED_SUFFIX))
             for deleted_dir in self.directory.glob(f"*/*/*{_DELETED_SUFFIX}"):
                 remove_tree(deleted_dir)
+
+
+async def _fetch(
+    git_dir: Path,
+    repository: Repository,
+    refspecs: Sequence[str],
+    env: Mapping[str, str],
+    init_options: Sequence[str] = (),
+) -> None:
+    """Fetch into a mirror, creating it if necessary. Raise GitFailed or OSError on failure."""
+    git_dir_arg, head = f"--git-dir={git_dir}", BRANCH + repository.default_branch
+    if not (git_dir / "HEAD").exists():
+        os.makedirs(git_dir, mode=0o700, exist_ok=True)
+        await git("init", "--quiet", "--bare", "--template=", *init_options, str(git_dir), timeout_s=LOCAL_S_MAX)
+    if repository.default_branch and (git_dir / "HEAD").read_bytes() != f"ref: {head}\n".encode():
+        await git(git_dir_arg, "symbolic-ref", "HEAD", head, timeout_s=LOCAL_S_MAX)
+    fetch = ("fetch", "--quiet", "--prune", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules")
+    source = ("--", repository.url, *(refspecs or _REFSPECS))
+    await git(*_CONFIG_ARGUMENTS, git_dir_arg, *fetch, *source, timeout_s=FETCH_S_MAX, env=env)
 
 
 async def find_remote_default_branch(url: str) -> str:
