@@ -11,9 +11,10 @@ import pytest
 
 from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
 from coterie.cluster.triggers.views import TriggerServices
+from coterie.cluster.views import AttemptView
 from support.browser import Browser
 from support.dashboard_harness import DashboardClient, serve_dashboard
-from support.fake_daemon import PEER, RUN, FakeDaemon, make_job_view, make_run_view
+from support.fake_daemon import PEER, RUN, T0, FakeDaemon, make_job_view, make_run_view
 from support.fake_overview import FakeOverview
 
 Address = Callable[[], str]
@@ -84,6 +85,30 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
     assert "other members are draining: beta" in health
     for page in (now, machines, health):
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
+
+
+def test_a_job_that_waits_again_shows_the_log_of_its_lost_attempt(chromium: Browser, tmp_path: Path) -> None:
+    lost = partial(AttemptView, peer=PEER, status="lost", reason="", started_at=T0, ended_at=None, superseded=True)
+    daemon, job = FakeDaemon(), make_job_view("build", "queued", attempt=0, attempts=(lost(1), lost(2)))
+    daemon.run_views = {RUN: make_run_view(RUN, "running", (job,))}
+    daemon.job_logs = {"build": b"2026-01-01T00:00:00.000Z its last words\n"}
+    script = """
+        await page.waitForFunction(() => !location.hash);
+        await page.goto(new URL(argument, page.url()).href);
+        await page.getByText(/last words|has not started/).waitFor();
+        return page.evaluate(() => [
+            document.querySelector("main").innerText,
+            document.querySelector(".log a[download]")?.href,
+            document.querySelectorAll(".log option").length,
+            document.querySelectorAll(".log .is-running").length,
+        ]);
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        text, download, options, spinners = chromium.visit(address(), script, f"/runs/{RUN}/jobs/build")
+    assert "last words" in text
+    assert "attempt 2, which does not count" in text
+    assert "attempt=2" in download
+    assert (options, spinners) == (2, 0)
 
 
 def test_the_health_page_shows_the_outage_of_a_repository(

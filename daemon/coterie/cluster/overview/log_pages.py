@@ -156,7 +156,7 @@ class LogPages:
         cached = self._cache.get(key) or self._cache.put(key, _CachedLog(LogIndex(key.prefix)))
         async with cached.lock:
             if not cached.is_complete:
-                has_finished = view.ended_at is not None or (key.attempt or key.latest) < key.latest
+                has_finished = _has_finished(view, key.attempt)
                 async with aclosing(self._read_bytes(key, cached.index.size_bytes)) as chunks:
                     async for chunk in chunks:
                         cached.index.feed(chunk)
@@ -197,3 +197,11 @@ class LogPages:
             async with closing(source) as chunks:
                 async for chunk in chunks:
                     yield chunk
+
+
+def _has_finished(job: JobView, attempt: int | None) -> bool:
+    if job.ended_at is not None:
+        return True
+    if job.attempt:
+        return attempt is not None and attempt < job.attempt
+    return any(item.attempt == attempt and item.superseded for item in job.attempts)

@@ -17,12 +17,16 @@ const COPIED_CHARS_MAX = 5_000_000;
 
 /** `job` is a job from coterie.run/1. `steps` holds its step records, which exist once the job has finished. */
 export function Log({ run, job, steps }) {
-  return job.attempt ? html`<${JobLog} run=${run} job=${job} steps=${steps} />` : html`<${NoLog} job=${job} error=${null} />`;
+  // A job's `attempt` does not count one that was lost or released. A run link has no `attempts`.
+  const latest = job.attempt || job.attempts?.findLast((attempt) => attempt.superseded)?.attempt;
+  if (!latest) return html`<${NoLog} job=${job} error=${null} />`;
+  return html`${job.attempt ? null : html`<p class="quiet-text">The job last ran as attempt ${latest}, which does not count.</p>`}
+    <${JobLog} run=${run} job=${job} steps=${steps} latest=${latest} />`;
 }
 
-function JobLog({ run, job, steps }) {
+function JobLog({ run, job, steps, latest }) {
   const { query, hash } = useLocation();
-  const attempt = Number(query.get("attempt")) || null;
+  const attempt = Number(query.get("attempt")) || (job.attempt ? null : latest);
   const log = useLog(run, job.id, attempt);
   const sections = useMemo(() => buildSections(log.groups, log.total, steps), [log.groups, log.total, steps]);
   const expansion = useExpansion(sections, log);
@@ -35,8 +39,8 @@ function JobLog({ run, job, steps }) {
   }, [selected, log.isLoaded]);
 
   if (!log.isLoaded && !log.error) return html`<p class="quiet-text" role="status">Loading log…</p>`;
-  const attempts = job.attempt > 1 && !LINK ? html`<${Attempts} job=${job} attempt=${attempt ?? job.attempt} />` : null;
-  if (!log.total) return html`${attempts}<${NoLog} job=${job} error=${log.error} />`;
+  const attempts = latest > 1 && !LINK ? html`<${Attempts} latest=${latest} attempt=${attempt ?? latest} />` : null;
+  if (!log.total) return html`${attempts}<${NoLog} job=${job} error=${log.error} hasStarted />`;
   const showMatch = (line, text) => {
     setSearchText(text);
     if (line) navigate(`#L${line}`, { replace: true });
@@ -65,16 +69,16 @@ function LiveFooter({ isFollowing, scrollToEnd }) {
     ${isFollowing ? "Following new output." : html`<button type="button" class="quiet" onClick=${scrollToEnd}>Jump to end</button>`}</p>`;
 }
 
-function NoLog({ job, error }) {
+function NoLog({ job, error, hasStarted }) {
   if (error && error.status !== 404) return html`<${ErrorMessage} error=${error} />`;
   const isComplete = FINAL_STATUSES.includes(job.status);
-  const placeholder = job.status === "running" ? "No output yet." : "The job has not started yet.";
+  const placeholder = job.status === "running" ? "No output yet." : hasStarted ? "No output." : "The job has not started yet.";
   return html`<p class="empty">${isComplete ? `No log available: ${job.reason || error?.message || "the job produced no output"}` : placeholder}</p>`;
 }
 
 /** Selector for the logs of earlier attempts. */
-function Attempts({ job, attempt }) {
-  const numbers = Array.from({ length: job.attempt }, (_, index) => index + 1);
+function Attempts({ latest, attempt }) {
+  const numbers = Array.from({ length: latest }, (_, index) => index + 1);
   return html`<label>Attempt <select onChange=${(event) => navigate(`?attempt=${event.target.value}`)}>
     ${numbers.map((number) => html`<option key=${number} value=${number} selected=${number === attempt}>${number}</option>`)}
   </select></label>`;
