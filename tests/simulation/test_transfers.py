@@ -7,10 +7,11 @@ from math import inf
 
 import pytest
 
-from coterie_protocols.clock.ops import TaskSpec
-from coterie_protocols.clock.placement import LargeInput
+from coterie_protocols.clock.ops import Artifact, Cache, TaskSpec
+from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from simulation.faults import Crash, Fault, Slow
-from simulation.runner import Work
+from simulation.memory_files import MemoryFiles
+from simulation.runner import FakeRunner, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
@@ -108,3 +109,68 @@ def test_copies_are_shared_even_if_the_first_member_fails() -> None:
     first = max(servers, key=lambda server: served["founder", server.name]).name
     swarm = simulate(members, [slow_link("founder"), Crash(first, START_S + 2, 1000.0)])
     assert count_copies(swarm, sender="founder") < 1.3
+
+
+@pytest.fixture
+def passes_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make each job without needs save an artifact and a cache, and the other jobs download all artifacts."""
+    run = FakeRunner.run
+
+    async def run_with_files(self, task, log, report, store):
+        result = await run(self, task, log, report, store)
+        if task.task.startswith("build"):
+            blob = store._blobs.put(TREE + task.task.encode())
+            store.add_artifact(Artifact(task.task, blob, len(TREE)))
+            if task.task == "build-cache":
+                store.add_cache(Cache("key", "version", "scope", blob, len(TREE)))
+        else:
+            for artifact in store.list_artifacts():
+                await store.fetch(artifact.blob)
+        return result
+
+    monkeypatch.setattr(FakeRunner, "run", run_with_files)
+    monkeypatch.setattr(MemoryFiles, "get_path", lambda self, cid: None)
+    monkeypatch.setattr("coterie.peer.artifact_store.mark_used", lambda path: None)
+
+
+def simulate_pipeline(members: Sequence[Member], slow: str, builds: dict[str, str], labels=(), **changes) -> Swarm:
+    """Run `builds`, each on a machine with the given label, and then three jobs that need them."""
+    settings = SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0, longest_s=1.0))
+    swarm = Swarm(settings, members, [replace(slow_link(slow), extra_s=0.05)])
+    tasks = [TaskSpec(job, job, (), (label,)) for job, label in builds.items()]
+    tasks += [TaskSpec(f"test ({n})", "test", tuple(builds), labels) for n in range(3)]
+
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(START_S)
+        swarm.submit("founder", replace(independent_submit(swarm.blob("founder"), 1), tasks=tuple(tasks), **changes))
+        await swarm.until(START_S + 4 * COPY_S)
+
+    swarm.run(scenario)
+    assert len(swarm.journal.attempts) == len(tasks)
+    return swarm
+
+
+@pytest.mark.parametrize(
+    ("kind", "pattern", "waits"), [("artifact", "build-*", True), ("cache", "key", True), ("artifacts", "key", False)]
+)
+def test_jobs_wait_only_for_the_results_that_they_read(
+    passes_files: None, kind: str, pattern: str, waits: bool
+) -> None:
+    members = [Member("founder", slots=1, labels=SERVER), Member("laptop", slots=4)]
+    swarm = simulate_pipeline(
+        members, "laptop", {"build-cache": "server"}, reads=(ExpectedRead("test", kind, pattern),)
+    )
+    assert ("laptop" not in dict(list_starts(swarm))) == waits
+
+
+def test_machines_with_parts_of_the_input_do_not_wait_for_each_other(passes_files: None) -> None:
+    members = [Member("founder", slots=3, labels=SERVER), Member("laptop", slots=3, labels=frozenset({"far"}))]
+    builds, reads = {"build-a": "server", "build-b": "far"}, (ExpectedRead("test", "artifacts", "*"),)
+    assert list_starts(simulate_pipeline(members, "laptop", builds, reads=reads))[-1][1] < 4
+
+
+def test_artifact_crosses_a_slow_link_once(passes_files: None) -> None:
+    members = [Member("founder", labels=frozenset({"far"})), *(Member(name, labels=SERVER, slots=1) for name in "abc")]
+    swarm = simulate_pipeline(members, "founder", {"build": "far"}, ("server",))
+    assert all(count_copies(swarm, receiver=name) >= 1 for name in "abc")
+    assert count_copies(swarm, sender="founder") < 1.05

@@ -172,6 +172,11 @@ class BlobFetcher:
                 f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
             )
 
+    async def wait_for_replica(self, cid: Cid, source: PeerId, holder: PeerId) -> None:
+        """Wait until `holder` has replicated a blob, if it is much nearer than `source`, which then sends it once."""
+        if holder in self._network.connected() and self._speeds.find_nearer((holder,), source):
+            await self._wait_for_holder(cid, (holder,))
+
     async def _wait_for_reconnect(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
         """Wait for a disconnected peer to reconnect. Return False on timeout or if there is no peer to wait for."""
         disconnected = self._find_disconnected(self._members()) if return_s else set[PeerId]()
@@ -256,7 +261,8 @@ class BlobFetcher:
                 await self._store(cid, _yield_once(content), 0, member)
                 return True
             connected = self._network.connected()
-            connected_peers = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
+            members = sorted(self._members(), key=self._speeds.estimate, reverse=True)
+            connected_peers = [peer for peer in dict.fromkeys((*sources, *members)) if peer in connected]
             if connected_peers:
                 nearer = self._speeds.find_nearer(connected_peers, connected_peers[0])[:NEARER_PEERS_MAX]
                 connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))

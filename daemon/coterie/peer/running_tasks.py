@@ -182,14 +182,17 @@ class RunningTasks:
         log_end(task, result, reason, self._stops.pop(task.claim, None), canceller, took_s)
 
     def _create_artifact_store(self, task: StartTask, blob_fetcher: BlobFetcher) -> BlobArtifactStore:
+        async def fetch(blob: Cid, is_required: bool) -> None:
+            if replication := self.replica.capacity.find_replication(task.run, blob):
+                await blob_fetcher.wait_for_replica(blob, *replication)
+            await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account)
+
         return BlobArtifactStore(
             self.blobs,
             task.run,
             lambda name: self._find_artifacts(task, name),
             caches=lambda: self.replica.coterie.caches,
-            fetch=lambda blob, depends: blob_fetcher.require(
-                (blob,), (), RETURN_S_MAX if depends else 0.0, task.account
-            ),
+            fetch=fetch,
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
         )
 

@@ -33,7 +33,7 @@ from coterie_protocols.clock.ops import (
     Unregister,
 )
 from coterie_protocols.clock.people import person_to_fields
-from coterie_protocols.clock.placement_encoding import large_inputs_to_value, placement_to_value
+from coterie_protocols.clock.placement_encoding import large_inputs_to_value, placement_to_value, reads_to_value
 from coterie_protocols.clock.provenance import provenance_to_value
 from coterie_protocols.clock.reuse import reuse_to_value
 from coterie_protocols.clock.transitions import Observe, forge_order_to_value, transitions_to_value
@@ -260,6 +260,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"epoch": op.epoch} if op.epoch else {}),
         **({"order": op.order} if op.order else {}),
         **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),
+        **({"reads": reads_to_value(op.reads)} if op.reads else {}),
         **({"preferred": dict(op.preferred)} if op.preferred else {}),
         **({"forge": forge_order_to_value(op.forge_order)} if op.forge_order else {}),
         **person_to_fields(op.person),

@@ -8,6 +8,10 @@ from coterie_protocols.clock.placement import (
     PASSED_OVER_MAX,
     PASSED_OVER_REASON_CHARS_MAX,
     PREFERRED_MAX,
+    READ_KINDS,
+    READ_PATTERN_CHARS_MAX,
+    READS_MAX,
+    ExpectedRead,
     LargeInput,
     PlacementRecord,
 )
@@ -22,6 +26,10 @@ _MEMBERS_MAX: Final = 2**20
 
 def large_inputs_to_value(inputs: Iterable[LargeInput]) -> Value:
     return [{"blob": item.blob, "size": item.size_bytes, "task": item.task} for item in inputs]
+
+
+def reads_to_value(reads: Iterable[ExpectedRead]) -> Value:
+    return [{"job": read.job, "kind": read.kind, "pattern": read.pattern} for read in reads]
 
 
 def placement_to_value(record: PlacementRecord) -> Value:
@@ -47,6 +55,20 @@ def parse_preferred_untrusted(submit: Fields) -> tuple[tuple[str, PeerId], ...]:
         )
     except BadMessage:
         return ()
+
+
+def parse_reads_untrusted(submit: Fields) -> tuple[ExpectedRead, ...]:
+    """Parse the `reads` of a submission. A malformed value counts as absent, because older peers ignore it."""
+    try:
+        return submit.items("reads", READS_MAX, _parse_read)
+    except BadMessage:
+        return ()
+
+
+def _parse_read(value: object) -> ExpectedRead:
+    fields = Fields(value, "read")
+    pattern = fields.text("pattern", READ_PATTERN_CHARS_MAX)
+    return ExpectedRead(fields.text("job"), fields.choice("kind", READ_KINDS), pattern)
 
 
 def _parse_large_input(value: object) -> LargeInput:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from coterie_protocols.clock.people import Person
-from coterie_protocols.clock.placement import LargeInput
+from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import IMPLICIT_LABELS, Cid, PeerId, Placement, RunId, UntrustedOrigin
 
@@ -196,6 +196,7 @@ class Submit:
     It is the time of submission in Unix milliseconds, but always greater than that of any run that the submitter knew.
     """
     large_inputs: tuple[LargeInput, ...] = ()
+    reads: tuple[ExpectedRead, ...] = ()
     preferred: tuple[tuple[str, PeerId], ...] = ()
     """Task ids in ascending order, each with the member that should claim it first."""
     forge_order: ForgeOrder | None = None

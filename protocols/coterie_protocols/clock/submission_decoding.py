@@ -29,7 +29,11 @@ from coterie_protocols.clock.ops import (
     TriggerKey,
 )
 from coterie_protocols.clock.people import parse_person_untrusted
-from coterie_protocols.clock.placement_encoding import parse_large_inputs_untrusted, parse_preferred_untrusted
+from coterie_protocols.clock.placement_encoding import (
+    parse_large_inputs_untrusted,
+    parse_preferred_untrusted,
+    parse_reads_untrusted,
+)
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
 from coterie_protocols.clock.submission import TaskRole
 from coterie_protocols.clock.transitions import parse_forge_order_untrusted
@@ -72,6 +76,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         epoch=fields.lenient_integer("epoch", 0, MS_MAX),
         order=fields.lenient_integer("order", 0, MS_MAX),
         large_inputs=parse_large_inputs_untrusted(fields),
+        reads=parse_reads_untrusted(fields),
         preferred=parse_preferred_untrusted(fields),
         forge_order=parse_forge_order_untrusted(fields.raw("forge")) if fields.has("forge") else None,
         person=parse_person_untrusted(fields),

@@ -3,9 +3,10 @@
 import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import Done, Register, Submit, get_referenced_blobs
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import Cid
@@ -45,6 +46,21 @@ def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId]
     ranking = rank(hashlib.sha256(run.id.encode()).digest(), workers)
     runners = ranking if is_for_workers(run) else list(filter(could_run, ranking))
     return runners, [peer for peer in ranking if peer not in runners]
+
+
+def find_replica_holder(candidates: Candidates, result: Header, submitter: PeerId, *, is_cache: bool) -> PeerId | None:
+    """Return the member that replicates a blob of a result.
+
+    The run's submitter replicates the log, steps and artifacts. If the submitter is offline or produced these blobs
+    itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
+    """
+    authority = candidates.state.authority
+    online = {peer for peer in authority.members if peer == candidates.me or candidates.presence.is_alive(peer)}
+    online.discard(result.author)
+    if submitter in online and not is_cache:
+        return submitter
+    workers = [peer for peer in online if authority.has_role(peer, "work")]
+    return next(iter(rank(hashlib.sha256(result.cid.encode()).digest(), workers)), None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,22 +120,13 @@ class BlobReplication:
             yield FetchBlobs((op.source,), (submitter,), submitter, upstream if is_large else ())
 
     def _select_result_blobs(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
-        """Select the blobs of a result that this peer replicates.
-
-        The run's submitter replicates the log, steps and artifacts. If the submitter is offline or produced these blobs
-        itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
-        """
-        me, authority = self.candidates.me, self.candidates.state.authority
+        """Select the blobs of a result that this peer replicates."""
+        me = self.candidates.me
         if old:
             return get_referenced_blobs(op) if submitter == me else ()
         blobs, caches = get_referenced_blobs(op), tuple(cache.blob for cache in op.caches)
-        if submitter == me and not caches:
-            return blobs
-        online = {peer for peer in authority.members if peer == me or self.candidates.presence.is_alive(peer)}
-        workers = [peer for peer in online - {event.header.author} if authority.has_role(peer, "work")]
-        is_nearest = rank(hashlib.sha256(event.cid.encode()).digest(), workers)[:1] == [me]
-        needs_substitute = submitter not in online or submitter == event.header.author
+        find_holder = partial(find_replica_holder, self.candidates, event.header, submitter)
         return (
-            *(blobs if submitter == me or (is_nearest and needs_substitute) else ()),
-            *(caches if is_nearest else ()),
+            *(blobs if submitter == me or find_holder(is_cache=False) == me else ()),
+            *(caches if caches and find_holder(is_cache=True) == me else ()),
         )

@@ -23,6 +23,7 @@ from coterie_protocols.scheduling.placement import record_placement
 from coterie_protocols.scheduling.requesters import list_all_initiators
 from coterie_protocols.scheduling.resource_budget import ResourceBudget
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_files import find_large_inputs
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.scheduling.task import TaskView
 from coterie_protocols.scheduling.task_results import PredeterminedResults
@@ -109,13 +110,13 @@ class Claimer:
             return
         open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
         if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
-            self._watch_large_inputs(open_task, run.submission.op, run.submission.header.author)
+            self._watch_large_inputs(open_task, run)
         self.open_tasks.add(open_task)
 
-    def _watch_large_inputs(self, open_task: OpenTask, op: Submit, submitter: PeerId) -> None:
-        open_task.large_inputs = tuple(item for item in op.large_inputs if item.task in ("", open_task.key[1]))
-        for item in open_task.large_inputs:
-            holder = (self.candidates.state.find_cache_author(item.blob) if item.task else None) or submitter
+    def _watch_large_inputs(self, open_task: OpenTask, run: Run) -> None:
+        holders = find_large_inputs(self.candidates.state, run, open_task.key[1])
+        open_task.large_inputs = tuple(holders)
+        for item, holder in holders.items():
             open_task.missing_blobs[item.blob] = MissingInput(holder)
             self._blob_watches[item.blob] = WatchBlob(item.blob, item.size_bytes, holder)
 

@@ -60,5 +60,5 @@ def _explain_wait(
     if (machine := candidates.get_machine(peer)) and candidates.is_much_busier(peer, candidates.me):
         return f"was heavily loaded ({machine.load_percent / 100:.1f} per CPU)"
     if task.large_inputs and not task.missing_blobs:
-        return "did not claim it in time; the chosen machine already had the job's large source tree or cache"
+        return "did not claim it in time; the chosen machine already had the job's large source tree, cache or artifact"
     return "did not claim it in time"

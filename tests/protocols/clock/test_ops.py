@@ -37,7 +37,7 @@ from coterie_protocols.clock.ops import (
     Unregister,
     get_entry_prefix,
 )
-from coterie_protocols.clock.placement import LargeInput, PlacementRecord
+from coterie_protocols.clock.placement import ExpectedRead, LargeInput, PlacementRecord
 from coterie_protocols.encoding import Value, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, register, release, run_of, spec, submit
@@ -84,6 +84,7 @@ SAMPLE_OPS: dict[str, Op] = {
     "first claim": replace(claim(RUN), consumed={"a": held.cid}),
     "placed claim": replace(claim(RUN), placement=PlacementRecord(2, 3, ((key(2).peer_id, "was offline"),))),
     "submit with large inputs": replace(FULL, large_inputs=(LargeInput(FULL.plan, 2**30, "a"),)),
+    "submit with expected reads": replace(FULL, reads=(ExpectedRead("a", "artifact", "dist-*"),)),
     "submit with preferred members": replace(FULL, preferred=(("aa", key(2).peer_id), ("b", key(2).peer_id))),
     "release": release(RUN, held),
     "done": done(RUN, held),

@@ -5,12 +5,14 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.event_graph import EventReader
 from coterie_protocols.clock.ops import Claim, RunId, TaskSpec
+from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy, TaskFacts
 from coterie_protocols.resources import MachineStatus, Resources
-from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
+from coterie_protocols.scheduling.blob_replication import find_replica_holder, rank_source_fetchers
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_files import iterate_large_files
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.workers import Tags
@@ -139,3 +141,17 @@ class CapacityQueries:
         """Return the online members that may fetch a run's source tree, the most likely first."""
         runners, others = rank_source_fetchers(self._scheduler.candidates, run)
         return [*runners, *others]
+
+    def find_replication(self, run_id: RunId, blob: Cid) -> tuple[PeerId, PeerId] | None:
+        """Return the member that produced a large artifact or cache of a run, and the member that replicates it."""
+        candidates = self._scheduler.candidates
+        run = candidates.state.run(run_id)
+        if run is None or run.submission is None:
+            return None
+        for file in iterate_large_files(run, candidates.state.authority):
+            if file.blob == blob:
+                holder = find_replica_holder(
+                    candidates, file.header, run.submission.header.author, is_cache=file.is_cache
+                )
+                return None if holder is None else (file.header.author, holder)
+        return None
