@@ -163,6 +163,15 @@ def test_jobs_wait_only_for_the_results_that_they_read(
     assert ("laptop" not in dict(list_starts(swarm))) == waits
 
 
+def test_placement_examines_a_limited_number_of_files(passes_files: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie_protocols.scheduling.run_files.EXAMINED_FILES_MAX", 1)  # the artifact comes first
+    members, reads = (
+        [Member("founder", slots=1, labels=SERVER), Member("laptop")],
+        (ExpectedRead("test", "cache", "key"),),
+    )
+    assert "laptop" in dict(list_starts(simulate_pipeline(members, "laptop", {"build-cache": "server"}, reads=reads)))
+
+
 def test_machines_with_parts_of_the_input_do_not_wait_for_each_other(passes_files: None) -> None:
     members = [Member("founder", slots=3, labels=SERVER), Member("laptop", slots=3, labels=frozenset({"far"}))]
     builds, reads = {"build-a": "server", "build-b": "far"}, (ExpectedRead("test", "artifacts", "*"),)

@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
-from typing import NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.placement import LARGE_INPUT_BYTES, LARGE_INPUTS_MAX, ExpectedRead, LargeInput
@@ -12,6 +13,9 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
+
+EXAMINED_FILES_MAX: Final = 64
+"""Every member matches each read of each task against this many large files, even for a fork's workflow."""
 
 
 class RunFile(NamedTuple):
@@ -28,9 +32,12 @@ def iterate_large_files(run: Run, authority: Authority) -> Iterator[RunFile]:
     """Yield the large artifacts and caches of a run's accepted results."""
     for task in run.specs:
         if done := run.get_task_state(task, authority).done:
-            files = [RunFile(item.name, item.blob, item.size_bytes, done.header, False) for item in done.op.artifacts]
-            files += [RunFile(item.key, item.blob, item.size_bytes, done.header, True) for item in done.op.caches]
-            yield from (file for file in files if file.size_bytes >= LARGE_INPUT_BYTES)
+            for artifact in done.op.artifacts:
+                if artifact.size_bytes >= LARGE_INPUT_BYTES:
+                    yield RunFile(artifact.name, artifact.blob, artifact.size_bytes, done.header, is_cache=False)
+            for cache in done.op.caches:
+                if cache.size_bytes >= LARGE_INPUT_BYTES:
+                    yield RunFile(cache.key, cache.blob, cache.size_bytes, done.header, is_cache=True)
 
 
 def find_large_inputs(state: State, run: Run, task: str) -> dict[LargeInput, PeerId]:
@@ -42,7 +49,7 @@ def find_large_inputs(state: State, run: Run, task: str) -> dict[LargeInput, Pee
     assert run.submission is not None, "only submitted runs have tasks"
     op, submitter = run.submission.op, run.submission.header.author
     reads = [read for read in op.reads if read.job == run.specs[task].job]
-    produced = list(iterate_large_files(run, state.authority)) if reads else []
+    produced = list(islice(iterate_large_files(run, state.authority), EXAMINED_FILES_MAX)) if reads else []
     files = {file.blob: file for read in reads for file in _select_files(read, produced)}.values()
     by_holder = defaultdict[PeerId, list[LargeInput]](list)
     for file in files:
