@@ -79,6 +79,13 @@ with pytest.raises(docker.errors.BuildError, match=r'"COPY absent /\$V"'):
     build("FROM app\nARG V\nCOPY absent /$V")
 assert client.api.post(client.api.base_url + "/build?labels=[1]").status_code == 400
 
+os.mkdir("context")
+with open("outside", "w") as file:
+    file.write("FROM app")
+client.images.build(path="context", dockerfile="../outside")
+services = b"services: {other: {build: {context: context, dockerfile: ../outside}}}"
+subprocess.run(["docker-compose", "-f", "-", "build"], input=services, check=True)
+
 with socket.create_server(("127.0.0.1", 0)) as server:
     with open("Dockerfile", "w") as file:
         file.write(f"FROM app\nRUN sleep 600 | nc 127.0.0.1 {server.getsockname()[1]}")

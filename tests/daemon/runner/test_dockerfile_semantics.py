@@ -90,6 +90,26 @@ async def test_cached_instructions_get_the_current_arguments(tmp_path: Path) -> 
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.parametrize("mount", ["type=bind,source=lock,target=/m/lock", "target=/m", "from=files,target=/m"])
+async def test_a_bind_mount_has_the_files_of_its_own_build(tmp_path: Path, mount: str) -> None:
+    steps = f"""
+- run: |
+    {SAVE_BUSYBOX}
+    mv /tmp/root .
+    for text in first other; do
+      echo $text >lock
+      image=$(docker build --quiet .)
+      test $(docker run $image cat /lock) = $text
+    done
+    touch lock ignored
+    grep from= Dockerfile || test $(docker build --quiet .) = $image
+"""
+    dockerfile = f"FROM scratch AS files\nCOPY lock /\nFROM scratch\nCOPY root /\nRUN --mount={mount} cp /m/lock /"
+    harness = make_harness(tmp_path / "runner")
+    result = await run(harness, steps, files={"Dockerfile": dockerfile, ".dockerignore": "ignored"})
+    assert result.status == "success", harness.log.text
+
+
 async def test_platforms_do_not_share_cached_images(tmp_path: Path) -> None:
     steps = """
 - run: |

@@ -1,12 +1,14 @@
 """Builds, exports and pushes an image with Podman, in the namespaces of the job's engine."""
 
 import json
+import lzma
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tarfile
+import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +18,12 @@ from uuid import uuid4
 
 from coterie.runner.containers.platforms import NATIVE_PLATFORM
 from coterie.runner.job_helpers import log_line
-from coterie.runner.job_helpers.buildx.cache_keys import add_cache_keys, remove_cache_keys
+from coterie.runner.job_helpers.buildx.cache_keys import (
+    MOUNT_AWARE_PODMAN,
+    add_cache_keys,
+    add_mount_keys,
+    remove_cache_keys,
+)
 from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
 from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
@@ -33,6 +40,7 @@ from coterie_protocols.errors import UserError
 
 DIGEST_KEY: Final = "containerimage.digest"
 ID_KEY: Final = "containerimage.config.digest"
+_CHUNK_BYTES: Final = 1024 * 1024
 _URL: Final = re.compile(r"(?:https?|git|ssh)://|git@")
 _HINTS: Final = (
     (rb"exec format error", "RUN needs an emulator for this platform: install qemu-user-static on this machine"),
@@ -144,11 +152,14 @@ def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> 
     file = file or next(filter(os.path.exists, defaults), os.path.join(context, "Dockerfile"))
     content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     has_labels = any(option.startswith("--label=") for option in options.podman_options)
-    marks_targets = b"--mount=" in content and podman.query_version() < FIXED_PODMAN
+    version = podman.query_version() if b"--mount=" in content else ()
+    marks_targets = () < version < FIXED_PODMAN
     content, target = adapt_dockerfile(content, options.target, has_labels=has_labels, marks_targets=marks_targets)
     ignore_file = next(filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore"))), "")
     ignored = Path(ignore_file).read_text(encoding="utf-8-sig", errors="replace") if ignore_file else ""
     instructions = list(remove_empty_sources(parse_instructions(content), context, ignored))
+    if () < version < MOUNT_AWARE_PODMAN:
+        instructions = list(add_mount_keys(instructions, context, ignored))
     build_args = _read_build_args(options)
 
     def prepare(platform: str) -> list[str]:
@@ -184,10 +195,26 @@ def _read_context(directory: Path, file: str) -> tuple[str, str]:
         shutil.copyfileobj(sys.stdin.buffer, output)
     if not tarfile.is_tarfile(saved):
         return str(context), str(saved)
-    if subprocess.run(("tar", "--no-same-owner", "-xf", saved, "-C", context), check=False).returncode:
-        raise UserError("cannot extract the build context from standard input")
+    try:
+        _extract(saved, context)
+    except (OSError, EOFError, zlib.error, lzma.LZMAError) as error:
+        raise UserError(f"cannot extract the build context from standard input: {error}") from None
     saved.unlink()
     return str(context), file and os.path.join(context, file)
+
+
+def _extract(file: Path, dest: Path) -> None:
+    """Docker's clients do not pad the last block after they add a Dockerfile to an archive, and tar requires that."""
+    command = ("tar", "--no-same-owner", "--ignore-zeros", "-xf", "-", "-C", dest)  # tar must read all its input
+    with tarfile.open(file) as archive, subprocess.Popen(command, stdin=subprocess.PIPE) as process:
+        assert archive.fileobj is not None
+        assert process.stdin is not None
+        archive.fileobj.seek(0)
+        while data := archive.fileobj.read(_CHUNK_BYTES):
+            process.stdin.write(data)
+        process.stdin.write(bytes(-archive.fileobj.tell() % tarfile.BLOCKSIZE))
+    if process.returncode:
+        raise OSError(f"tar exited with {process.returncode}")
 
 
 def _build_platform(podman: _Podman, options: BuildOptions, source: list[str], platform: str, directory: Path) -> str:

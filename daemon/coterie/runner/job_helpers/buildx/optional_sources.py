@@ -13,9 +13,13 @@ _NOT_PLAIN: Final = re.compile(rb"""["'$\\^!:<]|\*\*|\.\.""")
 """Quotes, variables, URLs, and the patterns that Python and Go read differently."""
 
 
+def parse_ignore_rules(text: str) -> list[str]:
+    return [line.strip() for line in text.splitlines() if line.strip() and not line.startswith("#")]
+
+
 def remove_empty_sources(instructions: Sequence[Instruction], context: str, ignored: str) -> Iterator[Instruction]:
     """`ignored` is the text of the .dockerignore file."""
-    rules = [line.strip() for line in ignored.splitlines() if line.strip() and not line.startswith("#")]
+    rules = parse_ignore_rules(ignored)
     for instruction in instructions:
         *sources, dest = instruction.arguments.split() or [b""]
         reads_context = instruction.name in (b"COPY", b"ADD") and b"--from=" not in instruction.flags
@@ -29,10 +33,10 @@ def _is_empty(source: str, context: str, rules: Sequence[str]) -> bool:
     if not re.search(r"[*?[]", source) or os.path.lexists(f"{context}/{source}"):
         return False
     paths = glob.iglob("/".join(_split(source)), root_dir=context, include_hidden=True)
-    return all(_is_ignored(path, os.path.isdir(f"{context}/{path}"), rules) for path in paths)
+    return all(is_ignored(path, os.path.isdir(f"{context}/{path}"), rules) for path in paths)
 
 
-def _is_ignored(path: str, is_directory: bool, rules: Sequence[str]) -> bool:
+def is_ignored(path: str, is_directory: bool, rules: Sequence[str]) -> bool:
     """Return False when in doubt, which leaves the decision to Podman."""
     for rule in reversed(rules):
         is_exception, parts = rule.startswith("!"), _split(rule.removeprefix("!").strip())

@@ -16,11 +16,12 @@ from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO, Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qs
 
 import h11
 
 from coterie.runner.job_helpers.buildx import BUILDX_COMMAND, ERROR_PREFIX
+from coterie.sandbox.processes.process_table import list_live_processes, try_signal
 from coterie.sandbox.processes.socket_copy import CHUNK_BYTES
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
@@ -32,6 +33,8 @@ _OPTIONS: Final = {
     "networkmode": "network",
     "extrahosts": "add-host",
 }
+_LISTS: Final = ("t", "extrahosts")
+"""Docker reads only the first value of any other parameter. Its Python client can send a second `dockerfile`."""
 _MAPPINGS: Final = {"buildargs": "build-arg", "labels": "label"}
 _FLAGS: Final = {"q": "quiet", "nocache": "no-cache", "pull": "pull"}
 _FALSE: Final = ("0", "no", "false", "none")
@@ -103,9 +106,9 @@ def _translate_logins(header: bytes) -> Iterator[tuple[str, dict[str, str]]]:
 
 
 def _translate_query(query: str) -> Iterator[str]:
-    for name, text in parse_qsl(query):
+    for name, (text, *others) in parse_qs(query).items():
         if name in _OPTIONS:
-            yield f"--{_OPTIONS[name]}={text}"
+            yield from (f"--{_OPTIONS[name]}={value}" for value in (text, *(others if name in _LISTS else ())))
         elif name in _MAPPINGS:
             entries = (json.loads(text) or {}).items()
             yield from (f"--{_MAPPINGS[name]}={key}={value}" for key, value in entries if value is not None)
@@ -136,7 +139,17 @@ def _interrupt_on_disconnect(pid: int, output: IO[bytes], client: socket.socket)
     poll.register(client, select.POLLHUP)
     poll.register(output, select.POLLHUP)
     if client.fileno() in dict(poll.poll()):
+        _kill_containers(pid)
         os.killpg(pid, signal.SIGINT)
+
+
+def _kill_containers(builder: int) -> None:
+    """The container of a RUN has its own session, and an interrupted Podman can exit before it has stopped it."""
+    processes = list_live_processes()
+    members = {pid for pid, (_, session) in processes.items() if session == builder}
+    for pid, (parent, session) in processes.items():
+        if parent in members and session != builder:
+            try_signal(pid, signal.SIGKILL)
 
 
 def _report_output(output: IO[bytes] | None, report: Callable[[object], None]) -> str:
