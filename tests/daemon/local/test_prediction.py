@@ -48,6 +48,7 @@ services: {app: {<<: *app}, db: {build: .}, tool: {profiles: [tools], build: {do
     "ci/compose.yml": """
 services: {a: {build: {secrets: [key]}}, b: {links: ["a:other"]}, c: {links: [a, "b:b"]}, d: {init: true}}
 """,
+    "ci/root.yml": "services: {a: {build: {privileged: true}}, b: {build: {privileged: false}}}",
     "act/run": "#!/bin/sh\ndocker ps",
 }
 Predict = Callable[..., list[str]]
@@ -195,6 +196,24 @@ def test_reports_missing_plugins_of_the_client(predict: Predict) -> None:
     assert predict("- uses: docker/setup-compose-action@v1\n" + steps, job_engine_remedy="") == []
 
 
+@pytest.mark.parametrize("command", ["docker build .", "docker compose build"])
+def test_reports_that_the_machines_docker_needs_buildx(predict: Predict, command: str) -> None:
+    facts = {"level": "host", "has_docker_plugin": lambda name: name == "compose"}
+    [problem] = predict(steps := run(f"cd uv; {command}"), **facts)
+    assert "needs BuildKit" in problem
+    assert predict(steps, level="host", has_docker_plugin=lambda _: True) == []
+    assert predict(run("docker build web"), **facts) == []
+
+
+def test_reports_a_service_that_is_not_in_the_engine_of_the_steps(predict: Predict) -> None:
+    steps, job = run("docker exec ${{ job.services.db.id }} true"), "services: {db: {image: db}}"
+    facts = {"job_engine_remedy": "", "check_container_options": lambda _: ""}
+    [problem] = predict(steps, job, _restricted_engine=object(), **facts)
+    assert "machine's Docker" in problem
+    assert predict(steps, job, _restricted_engine=None, **facts) == []
+    assert predict(run("docker exec other true"), job, _restricted_engine=object(), **facts) == []
+
+
 def test_reports_a_broken_podman_for_steps(predict: Predict) -> None:
     assert predict(run("docker run app"), job_engine_remedy="", podman_version=()) == ["Podman fails on this machine?"]
 
@@ -257,6 +276,8 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("cd ci; docker compose build"), "cannot build with `secrets`"),
         (run("cd ci; docker compose up --no-build a b"), "cannot have an alias"),
         (run("cd ci; docker compose up c"), ""),
+        (run("docker compose -f ci/root.yml build a"), "cannot build with `privileged`"),
+        (run("docker compose -f ci/root.yml build b"), ""),
         (run("cd ci; docker compose up d"), "init process"),
         (run("docker run --init app"), "init process"),
         (run('ID="$((BASE + 1000000))"; docker run -u "${ID}" app'), "user ID 1000000"),

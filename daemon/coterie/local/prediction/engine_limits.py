@@ -39,7 +39,8 @@ _NEWER_FLAGS: Final = (
     ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", (6, 0)),
 )
 """Flags in Dockerfiles, with the first Podman that has each. Source: Buildah's CHANGELOG.md."""
-_BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_inline")
+_BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_inline", "privileged")
+_BUILDKIT_FLAG: Final = re.compile(rb"RUN --|(?:COPY|ADD) --(?!from=|chown=)")
 _NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
 _IMAGE_USER: Final = re.compile(r"^[ \t]*USER[ \t]+(\d{4,10})\b", re.I | re.M)
 _USER: Final = re.compile(r" (?:-u ?|--user[ =])(?:\$\{?(\w+)|([\d:]+))")
@@ -81,6 +82,26 @@ def find_engine_limits(
     elif words[:1] in (("run",), ("create",)):
         yield from find_container_limits(words, call.variables, machine)
         yield from _inspect_network(" ".join(words)[:BUILD_CHARS_MAX], networks)
+
+
+def needs_buildkit(call: ProgramCall, files: RepositoryFiles) -> bool:
+    """Return whether a call builds with a flag or a Compose setting that Docker's legacy builder lacks."""
+    words = call.engine_arguments
+    if words[:1] == ("compose",):
+        services = list_compose_services(words[1:], call.directory, files)
+        return any(_list_buildkit_keys(service) or _has_buildkit_flag(service.dockerfile) for service in services)
+    try:
+        return words[:1] == ("build",) and _has_buildkit_flag(_read_build(words[1:], call.directory, files)[0])
+    except UserError:  # Docker may accept options that the job's own engine refuses
+        return False
+
+
+def _has_buildkit_flag(dockerfile: str) -> bool:
+    return any(map(_BUILDKIT_FLAG.match, list_flags(dockerfile.encode(errors="replace"))))
+
+
+def _list_buildkit_keys(service: ComposeService) -> list[str]:
+    return [key for key in _BUILDKIT_KEYS if service.build.get(key) and service.build[key] != "false"]
 
 
 def _inspect_network(command: str, networks: dict[str, str]) -> Iterator[Obstacle]:
@@ -132,7 +153,7 @@ def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
 def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obstacle]:
     for obstacle in _inspect_dockerfile(service.dockerfile, service.platforms, machine):
         yield replace(obstacle, is_conditional=obstacle.is_conditional or service.may_skip_build)
-    for key in filter(service.build.get, _BUILDKIT_KEYS):
+    for key in _list_buildkit_keys(service):
         yield Obstacle(
             "tool", f"Compose cannot build with `{key}` in the job's own engine", _BUILD_FIRST, service.may_skip_build
         )
@@ -172,13 +193,18 @@ def _inspect_users(ids: Sequence[str], machine: Machine) -> Iterator[Obstacle]:
 def _inspect_build(
     arguments: Sequence[str], directory: str, machine: Machine, files: RepositoryFiles
 ) -> Iterator[Obstacle]:
-    if not {"-h", "--help"}.isdisjoint(arguments) or sum(map(len, arguments)) > BUILD_CHARS_MAX:
-        return
     try:
-        options = parse_options(arguments, lambda _: None)
+        dockerfile, platforms = _read_build(arguments, directory, files)
     except UserError as error:
         if not any("$" in argument for argument in arguments):  # a variable can stand for any number of arguments
             yield Obstacle("tool", f"the job's own engine refuses a build ({error.message})", _USE_DOCKER)
         return
-    dockerfile = files.read(directory, options.file or os.path.join(options.context, "Dockerfile"))
-    yield from _inspect_dockerfile(dockerfile, options.platforms, machine)
+    yield from _inspect_dockerfile(dockerfile, platforms, machine)
+
+
+def _read_build(arguments: Sequence[str], directory: str, files: RepositoryFiles) -> tuple[str, Sequence[str]]:
+    """Return the Dockerfile and the platforms. Raise UserError if the job's own engine refuses the arguments."""
+    if not {"-h", "--help"}.isdisjoint(arguments) or sum(map(len, arguments)) > BUILD_CHARS_MAX:
+        return "", ()
+    options = parse_options(arguments, lambda _: None)
+    return files.read(directory, options.file or os.path.join(options.context, "Dockerfile")), options.platforms

@@ -119,6 +119,11 @@ class Machine:
             return None
         return engine if self.is_sandboxed and (self.job_engine_remedy or not engine.is_podman) else None
 
+    @property
+    def has_two_engines(self) -> bool:
+        """Whether steps use the job's own engine, while its services run in the machine's."""
+        return self._restricted_engine is not None and not self.job_engine_remedy
+
     def check_container_options(self, options: str) -> str:
         """Return why a container cannot have these options, or an empty string."""
         if "--gpus" in options or self._restricted_engine is None or isinstance(self._isolation, IsolationFailed):

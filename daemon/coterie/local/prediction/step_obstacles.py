@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from coterie.local.prediction.engine_limits import find_engine_limits
+from coterie.local.prediction.engine_limits import find_engine_limits, needs_buildkit
 from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
@@ -52,6 +52,19 @@ _DOCKER_ACTIONS: Final = {
 _DOCKER_PLUGINS: Final = {"buildx": "buildx", "compose": "compose", "scout": "scout-cli", "sbom": "sbom-cli-plugin"}
 """The plugins of the Docker client, with the names of their repositories."""
 _WITHOUT_ENGINE: Final = ("--help", "--version", "-v", "help", "manifest")
+_CONTAINER_REFERENCE: Final = re.compile(r"\bjob\.(?:services\.[\w-]+|container)\.(?:id|network)\b")
+_OTHER_ENGINE: Final = Obstacle(
+    "service",
+    "docker in steps cannot see the job's services, which run in the machine's Docker",
+    "set `container_engine: podman`",
+    is_conditional=True,
+)
+_NO_BUILDKIT: Final = Obstacle(
+    "tool",
+    "a build needs BuildKit, and docker buildx is not installed on this machine",
+    "install it from https://github.com/docker/buildx",
+    is_conditional=True,  # older clients use BuildKit without the plugin
+)
 _SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
 _KERNEL_PROGRAMS: Final = ("losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
 _KERNEL_SETTING: Final = re.compile(r"(?:fs|kernel|vm)\.[\w.]+=")
@@ -81,6 +94,9 @@ class StepInspector:
             if call.program in _FILE_INSTALLERS or {"install", "add", "venv"} & set(call.arguments):
                 self._note_installed(call.arguments)
             self._may_have_any_program |= call.program in _ENVIRONMENT_MANAGERS
+        texts = (step.definition.run or "", *step.definition.env.values())
+        if not step.may_fail and any(map(_CONTAINER_REFERENCE.search, texts)) and self._machine.has_two_engines:
+            yield _OTHER_ENGINE
         self._may_have_any_program |= "GITHUB_PATH" in step.script
         if step.action is not None and step.action.key not in _DOCKER_ACTIONS:
             name = step.action.key.partition("/")[2]
@@ -138,6 +154,9 @@ class StepInspector:
         uses_machine_docker = call.program != "podman" and not machine.is_sandboxed and machine.has_program("docker")
         if needs_engine and uses_machine_docker and machine.docker_error:
             yield Obstacle("service", machine.docker_error, "start Docker, and give Coterie's user access to it")
+        may_lack_buildx = uses_machine_docker and "buildx" not in self._installed
+        if may_lack_buildx and needs_buildkit(call, self._files) and not machine.has_docker_plugin("buildx"):
+            yield _NO_BUILDKIT
         plugin = next(iter(call.arguments), "")
         if call.program != "docker" or plugin not in _DOCKER_PLUGINS or plugin in self._installed:
             return
