@@ -262,6 +262,8 @@ BUILD = "- uses: docker/build-push-action@v6\n  with: "
         (run("docker run --device /dev/null --device /dev/tty$N app"), ""),
         (run("docker run --name a --net=host app; docker run --network container:a app"), "cannot join the network"),
         (run("docker run --name a app; docker run --network container:a app"), ""),
+        (run("docker inspect -f '{{.NetworkSettings.IPAddress}}' db"), "IP address"),
+        (run("docker image inspect -f '{{index .RepoDigests 0}}' app"), "registry's digest"),
         (run("docker swarm init"), "docker swarm init is not"),
         (run("docker run --pid host app"), "--pid host is not"),
         (run("docker run --link=db app"), "--link is not"),
@@ -325,6 +327,7 @@ def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, pr
         ("COPY --chmod=+x a /", "symbolic --chmod"),
         ("RUN cat >/a <<END\ntext\nEND", "here-documents"),
         ("ENV A=${B#v}", "variable modifier"),
+        ("RUN --mount=target=/a,rw true", "writes to a bind mount"),
         ("COPY --link .npmrc* ./", ""),
         ("RUN --mount=type=cache,target=/c ls /c ${B#v}\nCOPY --chmod=755 a /cd\nFROM ${A:-debian}", ""),
     ],
@@ -469,8 +472,49 @@ def test_a_port_in_use_is_reported_on_a_shared_network(
     facts = {"level": "host", "has_docker_plugin": lambda _: True, "_restricted_engine": None}
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = str(server.getsockname()[1])
-        (tmp_path / "compose.yml").write_text(f"services: {{app: {{ports: ['{port}:80']}}}}")
+        (tmp_path / "compose.yml").write_text(f"name: app\nservices: {{app: {{ports: ['{port}:80']}}}}")
         steps, job = run(script.replace("PORT", port)), job.replace("PORT", port)
         assert predict(steps, job, **facts) == [f"port {port} is in use on this machine?"]
         monkeypatch.setattr(Machine, "shares_network", False)
         assert predict(steps, job, **facts) == []
+
+
+def test_a_compose_project_needs_a_name_without_a_sandbox(predict: Predict, tmp_path: Path) -> None:
+    (tmp_path / "compose.yml").write_text("services: {db: {image: db}}")
+    facts, steps = {"level": "host", "has_docker_plugin": lambda _: True}, run("docker compose up")
+    [problem] = predict(steps, **facts)
+    assert "share one Compose project" in problem
+    for script in (
+        "docker compose -p app up",
+        "COMPOSE_PROJECT_NAME=app docker compose up",
+        "cd uv; docker compose up",
+    ):
+        assert predict(run(script), **facts) == []
+    for name in ("app", "${{ github.run_id }}"):
+        assert predict(steps, f"env: {{COMPOSE_PROJECT_NAME: '{name}'}}", **facts) == []
+    (tmp_path / ".env").write_text("COMPOSE_PROJECT_NAME=app")
+    assert predict(steps, **facts) == []
+
+
+def test_a_second_ignore_file_is_reported_for_compose(predict: Predict, tmp_path: Path) -> None:
+    facts, steps = {"job_engine_remedy": "", "has_docker_plugin": lambda _: True}, run("cd uv; docker compose build")
+    (tmp_path / "uv/Dockerfile.dockerignore").write_text("a")
+    assert predict(steps, **facts) == []
+    (tmp_path / "uv/.dockerignore").write_text("b")
+    [problem] = predict(steps, **facts)
+    assert "its own ignore file" in problem
+
+
+@pytest.mark.parametrize(
+    ("steps", "problem"),
+    [
+        (run("docker build uv; docker compose version"), ""),
+        (run("docker build -f web/new.Dockerfile ."), "here-documents"),
+        (run("DOCKER_BUILDKIT=1 docker build uv"), "asks for BuildKit"),
+        ("- {run: docker build uv, env: {DOCKER_BUILDKIT: 1}}", "asks for BuildKit"),
+        (run("docker buildx build uv"), "asks for BuildKit"),
+    ],
+)
+def test_the_client_in_a_job_container_is_inspected(predict: Predict, steps: str, problem: str) -> None:
+    problems = predict(steps, "container: docker", job_engine_remedy="")
+    assert [problem in text for text in problems] == [True] * bool(problem), problems

@@ -1,4 +1,4 @@
-"""Finds the instructions of a Dockerfile that Podman rejects."""
+"""Finds the instructions of a Dockerfile that Podman rejects, or builds differently from BuildKit."""
 
 import re
 from collections.abc import Iterator
@@ -11,6 +11,7 @@ _HEREDOC_PODMAN: Final = (4, 8)
 _UNTESTED_PODMAN: Final = (4, 4)
 """From this version on, a limit without a known fix is reported only as possible."""
 _SYMBOLIC_MODE: Final = re.compile(rb"""--chmod=["']?[ugoa]*[-+=]""")
+_WRITABLE_MOUNT: Final = re.compile(rb" --mount=(?!\S*type=(?:cache|tmpfs))\S*,(?:rw|readwrite)(?:=true)?(?![^,\s])")
 _MODIFIER: Final = re.compile(rb"(?<!\\)\$\{\w+(?:[-+?#%/]|:\?)")
 _EXPANDING: Final = (b"ADD", b"ARG", b"COPY", b"ENV", b"EXPOSE", b"FROM", b"LABEL", b"USER", b"VOLUME", b"WORKDIR")
 
@@ -32,3 +33,6 @@ def find_dockerfile_limits(content: bytes, version: tuple[int, ...]) -> Iterator
     ):
         problem = "a Dockerfile has a variable modifier that this Podman lacks"
         yield Obstacle("tool", problem, "outside RUN, use only ${NAME:-word} and ${NAME:+word}", is_untested)
+    if not is_untested and any(_WRITABLE_MOUNT.search(item.flags) for item in instructions):
+        problem = "this Podman keeps what RUN writes to a bind mount"
+        yield Obstacle("tool", problem, "use COPY instead of a writable mount", is_conditional=True)

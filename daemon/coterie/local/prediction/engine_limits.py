@@ -79,6 +79,8 @@ def find_engine_limits(
         if any(map(_UNMATCHED_FILTER.fullmatch, words)) and () < machine.podman_version < (4, 4):
             problem = "a filter of docker ps matches nothing with this Podman"
             yield Obstacle("tool", problem, "filter by a label, or by name=^NAME$", is_conditional=True)
+    elif words[:1] == ("inspect",):
+        yield from _inspect_format(" ".join(words), machine)
     elif words[:1] in (("run",), ("create",)):
         yield from find_container_limits(words, call.variables, machine)
         yield from _inspect_network(" ".join(words)[:BUILD_CHARS_MAX], networks)
@@ -102,6 +104,15 @@ def _has_buildkit_flag(dockerfile: str) -> bool:
 
 def _list_buildkit_keys(service: ComposeService) -> list[str]:
     return [key for key in _BUILDKIT_KEYS if service.build.get(key) and service.build[key] != "false"]
+
+
+def _inspect_format(command: str, machine: Machine) -> Iterator[Obstacle]:
+    if ".IPAddress" in command:
+        problem = "only containers can reach a container at its IP address"
+        yield Obstacle("sandbox", problem, "for steps, publish its port and use localhost", is_conditional=True)
+    if ".RepoDigests" in command and () < machine.podman_version < (4, 4):
+        problem = "RepoDigests lacks the registry's digest after a push with this Podman"
+        yield Obstacle("tool", problem, "use the digest that the push prints", is_conditional=True)
 
 
 def _inspect_network(command: str, networks: dict[str, str]) -> Iterator[Obstacle]:
@@ -157,6 +168,9 @@ def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obst
         yield Obstacle(
             "tool", f"Compose cannot build with `{key}` in the job's own engine", _BUILD_FIRST, service.may_skip_build
         )
+    if service.has_two_ignore_files:
+        problem = "Compose applies .dockerignore although the Dockerfile has its own ignore file"
+        yield Obstacle("tool", problem, _BUILD_FIRST, is_conditional=True)
     if service.build and len(service.platforms) > 1:
         problem = "Compose cannot build for several platforms at once in the job's own engine"
         yield Obstacle("tool", problem, _BUILD_FIRST, service.may_skip_build)

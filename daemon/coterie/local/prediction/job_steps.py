@@ -38,6 +38,7 @@ class ReachableStep:
     shell: str
     directory: str
     inputs: Mapping[str, str]
+    env: Mapping[str, str]
     is_conditional: bool
     may_fail: bool
 
@@ -89,6 +90,7 @@ def _iter_steps(
             shell=values.render(step.shell or defaults.shell or "") if step.run else "",
             directory=values.render(step.working_directory or defaults.working_directory or "."),
             inputs={name.lower(): values.render(text) for name, text in step.with_.items()},
+            env={name: str(value) for name, value in values.partial["env"].items()},
             is_conditional=holds is None or (caller is not None and caller.is_conditional),
             may_fail=step.continue_on_error is not False or (caller is not None and caller.may_fail),
         )

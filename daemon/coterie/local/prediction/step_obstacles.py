@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from coterie.local.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
 from coterie.local.prediction.engine_limits import find_engine_limits, needs_buildkit
 from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.machine import Machine
@@ -65,6 +66,18 @@ _NO_BUILDKIT: Final = Obstacle(
     "install it from https://github.com/docker/buildx",
     is_conditional=True,  # older clients use BuildKit without the plugin
 )
+_NO_BUILDKIT_IN_CONTAINER: Final = Obstacle(
+    "tool",
+    "the client in a job container asks for BuildKit, which the job's own engine lacks",
+    "use `docker build` with DOCKER_BUILDKIT=0",
+    is_conditional=True,  # the client may use another daemon
+)
+_SHARED_PROJECT: Final = Obstacle(
+    "sandbox",
+    "without a sandbox, all jobs share one Compose project, named workspace",
+    f"set {PROJECT_VARIABLE}",
+    is_conditional=True,
+)
 _SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
 _KERNEL_PROGRAMS: Final = ("losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
 _KERNEL_SETTING: Final = re.compile(r"(?:fs|kernel|vm)\.[\w.]+=")
@@ -87,9 +100,8 @@ class StepInspector:
         self._may_have_any_program = False
 
     def inspect(self, step: ReachableStep) -> Iterator[Obstacle]:
-        shell = step.shell.split()[:1]
         for call in (*_list_action_calls(step), *find_calls(step, self._files)):
-            for obstacle in () if call.may_fail else self._inspect_call(call, is_shell=shell == [call.program]):
+            for obstacle in () if call.may_fail else self._inspect_call(call, step):
                 yield replace(obstacle, is_conditional=obstacle.is_conditional or call.is_conditional)
             if call.program in _FILE_INSTALLERS or {"install", "add", "venv"} & set(call.arguments):
                 self._note_installed(call.arguments)
@@ -107,11 +119,12 @@ class StepInspector:
         for text in texts:
             self._installed.update(re.split(r"[^a-z0-9+]+", text.lower()), re.split(r"[\s/,=@]+", text))
 
-    def _inspect_call(self, call: ProgramCall, is_shell: bool) -> Iterator[Obstacle]:
+    def _inspect_call(self, call: ProgramCall, step: ReachableStep) -> Iterator[Obstacle]:
         if call.program in ("docker", "podman", "docker-compose"):
             yield from self._inspect_engine_client(call)
+            yield from self._inspect_client_settings(call, step)
         elif not self._in_container:
-            yield from self._inspect_program(call.program, is_shell)
+            yield from self._inspect_program(call.program, is_shell=step.shell.split()[:1] == [call.program])
             yield from self._inspect_service(call)
             yield from self._inspect_privileges(call)
             yield from self._inspect_user(call)
@@ -139,8 +152,7 @@ class StepInspector:
         remedy = machine.job_engine_remedy if machine.is_sandboxed else ""
         if needs_engine and remedy:
             yield Obstacle("service", "steps have no container engine in this machine's sandbox", remedy)
-        if self._in_container or (needs_engine and remedy):  # the remedy may provide the client too
-            return
+            return  # the remedy may provide the client too
         if machine.shares_network:
             yield from find_unavailable_ports(list_published_ports(call, self._files), machine)
         has_own_engine = machine.is_sandboxed and not remedy
@@ -149,6 +161,8 @@ class StepInspector:
             yield Obstacle("service", "Podman fails on this machine", "see `podman info`", is_conditional=True)
         if has_own_engine and call.program != "podman":
             yield from find_engine_limits(call, machine, self._files, self._networks)
+        if self._in_container:
+            return
         if call.program == "docker-compose" or not has_own_engine:
             yield from self._inspect_program(call.program)
         uses_machine_docker = call.program != "podman" and not machine.is_sandboxed and machine.has_program("docker")
@@ -163,6 +177,19 @@ class StepInspector:
         if not machine.has_docker_plugin(plugin):
             fix = f"install it from https://github.com/docker/{_DOCKER_PLUGINS[plugin]}"
             yield Obstacle("tool", f"docker {plugin} is not installed on this machine", fix)
+
+    def _inspect_client_settings(self, call: ProgramCall, step: ReachableStep) -> Iterator[Obstacle]:
+        machine, words = self._machine, call.engine_arguments
+        if not machine.is_sandboxed:
+            has_name = PROJECT_VARIABLE in call.variables or PROJECT_VARIABLE in step.env
+            if words[:1] == ("compose",) and not (has_name or self._in_container):
+                services = list_compose_services(words[1:], call.directory, self._files)
+                if any(service.is_named_after_workspace for service in services):
+                    yield _SHARED_PROJECT
+        elif self._in_container and call.program == "docker" and not machine.job_engine_remedy:
+            setting = call.variables.get("DOCKER_BUILDKIT", step.env.get("DOCKER_BUILDKIT"))
+            if step.script and (words[:1] == ("buildx",) or (words[:1] == ("build",) and setting in ("1", "true"))):
+                yield _NO_BUILDKIT_IN_CONTAINER
 
     def _inspect_service(self, call: ProgramCall) -> Iterator[Obstacle]:
         machine = self._machine
