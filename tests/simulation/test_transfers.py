@@ -133,10 +133,12 @@ def passes_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.peer.artifact_store.mark_used", lambda path: None)
 
 
-def simulate_pipeline(members: Sequence[Member], slow: str, builds: dict[str, str], labels=(), **changes) -> Swarm:
+def simulate_pipeline(
+    members: Sequence[Member], slow: str, builds: dict[str, str], labels=(), faults=(), **changes
+) -> Swarm:
     """Run `builds`, each on a machine with the given label, and then three jobs that need them."""
     settings = SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0, longest_s=1.0))
-    swarm = Swarm(settings, members, [replace(slow_link(slow), extra_s=0.05)])
+    swarm = Swarm(settings, members, [replace(slow_link(slow), extra_s=0.05), *faults])
     tasks = [TaskSpec(job, job, (), (label,)) for job, label in builds.items()]
     tasks += [TaskSpec(f"test ({n})", "test", tuple(builds), labels) for n in range(3)]
 
@@ -183,3 +185,14 @@ def test_artifact_crosses_a_slow_link_once(passes_files: None) -> None:
     swarm = simulate_pipeline(members, "founder", {"build": "far"}, ("server",))
     assert all(count_copies(swarm, receiver=name) >= 1 for name in "abc")
     assert count_copies(swarm, sender="founder") < 1.05
+
+
+def test_job_does_not_wait_for_a_backup_that_is_slower_than_the_producer(passes_files: None) -> None:
+    members = [
+        Member("founder", slots=0),
+        Member("laptop", labels=frozenset({"far"})),
+        Member("a", labels=SERVER, slots=3),
+    ]
+    congested = Slow("founder", 0.0, 0.0, inf, bytes_per_s=len(TREE) / (8 * COPY_S))
+    swarm = simulate_pipeline(members, "laptop", {"build": "far"}, ("server",), [congested])
+    assert 1 <= swarm.medium.served_bytes["laptop", "a"] / len(TREE) < 1.1

@@ -10,7 +10,7 @@ import trio
 from coterie.peer.blob_download import BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
 from coterie.peer.inline_plans import expand_plan_untrusted
-from coterie.peer.link_speeds import LinkSpeeds
+from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds
 from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
 from coterie.system.wall_clock import format_rfc3339
@@ -22,7 +22,7 @@ from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import TransferEstimated
-from coterie_protocols.sync.requests import AwaitRequest, encode_request
+from coterie_protocols.sync.requests import AwaitRequest, BlobRequest, encode_request
 
 QUEUED_FETCHES_MAX: Final = 4096
 CONCURRENT_FETCHES_MAX: Final = 4
@@ -35,6 +35,8 @@ WARNING_INTERVAL_S: Final = 600.0
 ANNOUNCED_PLANS_MAX: Final = 16
 UPSTREAM_WAIT_S_MAX: Final = 600.0
 """How long to wait for other members to finish their downloads of a blob."""
+PROBE_FRACTION: Final = 1 / 64
+"""The part of a blob that is downloaded to tell a slow source from a slow replica holder."""
 NEARER_PEERS_MAX: Final = 3
 """The number of nearby members that are asked for a blob before its distant source."""
 NEGLIGIBLE_TRANSFER_S: Final = 0.5
@@ -172,10 +174,35 @@ class BlobFetcher:
                 f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
             )
 
-    async def wait_for_replica(self, cid: Cid, source: PeerId, holder: PeerId) -> None:
-        """Wait until `holder` has replicated a blob, if it is much nearer than `source`, which then sends it once."""
-        if holder in self._network.connected() and self._speeds.find_nearer((holder,), source):
-            await self._wait_for_holder(cid, (holder,))
+    async def wait_for_replica(self, cid: Cid, size_bytes: int, source: PeerId, holder: PeerId) -> None:
+        """Wait until `holder` has replicated a blob, if it is much nearer than `source`, which then sends it once.
+
+        Give up once a download from `source` would have finished.
+        """
+        is_nearer = holder in self._network.connected() and self._speeds.find_nearer((holder,), source)
+        if is_nearer and cid not in self._fetching:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._limit_to_download_time, nursery.cancel_scope, cid, size_bytes, source)
+                await self._wait_for_holder(cid, (holder,))
+                nursery.cancel_scope.cancel()
+
+    async def _limit_to_download_time(self, wait: trio.CancelScope, cid: Cid, size_bytes: int, source: PeerId) -> None:
+        """Limit an unexpectedly long wait to the measured time of a download from `source`.
+
+        The estimate alone is not enough: if the source's uplink is the bottleneck, a second download slows both.
+        """
+        started_at = trio.current_time()
+        await trio.sleep(NEARER_FACTOR * size_bytes / self._speeds.estimate(source))
+        probed_at, length = trio.current_time(), int(size_bytes * PROBE_FRACTION)
+        probe = BlobRequest(cid, size_bytes - length, length)  # at offset 0, the source would first verify the blob
+        try:
+            async with self._network.fetch(source, encode_request(probe)) as chunks:
+                async for _ in chunks:
+                    pass
+        except Unreachable as error:
+            log.debug("speed not measured", blob=cid, peer=source, reason=str(error))
+        else:
+            wait.deadline = started_at + (trio.current_time() - probed_at) / PROBE_FRACTION
 
     async def _wait_for_reconnect(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
         """Wait for a disconnected peer to reconnect. Return False on timeout or if there is no peer to wait for."""

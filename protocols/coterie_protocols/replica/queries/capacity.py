@@ -142,8 +142,8 @@ class CapacityQueries:
         runners, others = rank_source_fetchers(self._scheduler.candidates, run)
         return [*runners, *others]
 
-    def find_replication(self, run_id: RunId, blob: Cid) -> tuple[PeerId, PeerId] | None:
-        """Return the member that produced a large artifact or cache of a run, and the member that replicates it."""
+    def find_replication(self, run_id: RunId, blob: Cid) -> tuple[int, PeerId, PeerId] | None:
+        """Return the size of a large artifact or cache of a run, its producer, and the member that replicates it."""
         candidates = self._scheduler.candidates
         run = candidates.state.run(run_id)
         if run is None or run.submission is None:
@@ -153,5 +153,5 @@ class CapacityQueries:
                 holder = find_replica_holder(
                     candidates, file.header, run.submission.header.author, is_cache=file.is_cache
                 )
-                return None if holder is None else (file.header.author, holder)
+                return None if holder is None else (file.size_bytes, file.header.author, holder)
         return None
