@@ -7,6 +7,7 @@ from math import inf
 
 import pytest
 
+from coterie.peer.blob_download import BlobDownload
 from coterie_protocols.clock.ops import Artifact, Cache, TaskSpec
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from simulation.faults import Crash, Fault, Slow
@@ -109,6 +110,18 @@ def test_copies_are_shared_even_if_the_first_member_fails() -> None:
     first = max(servers, key=lambda server: served["founder", server.name]).name
     swarm = simulate(members, [slow_link("founder"), Crash(first, START_S + 2, 1000.0)])
     assert count_copies(swarm, sender="founder") < 1.3
+
+
+def test_members_do_not_wait_for_a_congested_neighbor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(BlobDownload, "count_missing_bytes", lambda self: len(TREE) - self.position)  # a chunk list
+    members = [Member("founder", slots=0), Member("a", slots=1), Member("b", slots=1)]
+    swarm = simulate(members, [slow_link("founder")])
+    assert count_copies(swarm, sender="founder") < 1.05
+    first = max("ab", key=lambda name: swarm.medium.served_bytes["founder", name])
+    congested = Slow(first, 0.0, 0.0, inf, bytes_per_s=len(TREE) / (8 * COPY_S))
+    [(machine, waited_s)] = list_starts(simulate(members, [slow_link("founder"), congested]))
+    assert machine != first
+    assert waited_s < 4 * COPY_S
 
 
 @pytest.fixture

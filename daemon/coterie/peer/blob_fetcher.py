@@ -36,7 +36,7 @@ ANNOUNCED_PLANS_MAX: Final = 16
 UPSTREAM_WAIT_S_MAX: Final = 600.0
 """How long to wait for other members to finish their downloads of a blob."""
 PROBE_FRACTION: Final = 1 / 64
-"""The part of a blob that is downloaded to tell a slow source from a slow replica holder."""
+"""The part of a blob that is downloaded to tell a slow source from a slow nearby member."""
 NEARER_PEERS_MAX: Final = 3
 """The number of nearby members that are asked for a blob before its distant source."""
 NEGLIGIBLE_TRANSFER_S: Final = 0.5
@@ -175,16 +175,22 @@ class BlobFetcher:
             )
 
     async def wait_for_replica(self, cid: Cid, size_bytes: int, source: PeerId, holder: PeerId) -> None:
-        """Wait until `holder` has replicated a blob, if it is much nearer than `source`, which then sends it once.
-
-        Give up once a download from `source` would have finished.
-        """
+        """Wait until `holder` has replicated a blob, if it is much nearer than `source`, which then sends it once."""
         is_nearer = holder in self._network.connected() and self._speeds.find_nearer((holder,), source)
         if is_nearer and cid not in self._fetching:
-            async with trio.open_nursery() as nursery:
+            await self._wait_instead_of_download(cid, size_bytes, source, (holder,))
+
+    async def _wait_instead_of_download(
+        self, cid: Cid, size_bytes: int | None, source: PeerId, peers: Sequence[PeerId]
+    ) -> PeerId | None:
+        """Like `_wait_for_holder`, but give up once `source` would have sent `size_bytes`, if that is known."""
+        holder = None
+        async with trio.open_nursery() as nursery:
+            if size_bytes is not None:
                 nursery.start_soon(self._limit_to_download_time, nursery.cancel_scope, cid, size_bytes, source)
-                await self._wait_for_holder(cid, (holder,))
-                nursery.cancel_scope.cancel()
+            holder = await self._wait_for_holder(cid, peers)
+            nursery.cancel_scope.cancel()
+        return holder
 
     async def _limit_to_download_time(self, wait: trio.CancelScope, cid: Cid, size_bytes: int, source: PeerId) -> None:
         """Limit an unexpectedly long wait to the measured time of a download from `source`.
@@ -194,7 +200,8 @@ class BlobFetcher:
         started_at = trio.current_time()
         await trio.sleep(NEARER_FACTOR * size_bytes / self._speeds.estimate(source))
         probed_at, length = trio.current_time(), int(size_bytes * PROBE_FRACTION)
-        probe = BlobRequest(cid, size_bytes - length, length)  # at offset 0, the source would first verify the blob
+        # At offset 0, the source would first verify the blob. An old peer ignores the length, and sends all the rest.
+        probe = BlobRequest(cid, size_bytes - length, length)
         try:
             async with self._network.fetch(source, encode_request(probe)) as chunks:
                 async for _ in chunks:
@@ -269,8 +276,9 @@ class BlobFetcher:
             return None
         await download.prepare(source)
         missing_bytes = download.count_missing_bytes()
-        is_small = missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES
-        return None if is_small else await self._wait_for_holder(download.cid, nearby[:NEARER_PEERS_MAX])
+        if missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES:
+            return None
+        return await self._wait_instead_of_download(download.cid, missing_bytes, source, nearby[:NEARER_PEERS_MAX])
 
     async def _ensure_present(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
         """Fetch a blob unless an intact copy is present, sharing one transfer among concurrent callers."""
