@@ -8,6 +8,7 @@ has the same value for each: starting from the same definition, it would have re
 
 import hashlib
 import json
+import re
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
@@ -124,7 +125,12 @@ def decide(demand: Demand, candidates: Iterable[Candidate], known: Mapping[str, 
 
 
 def _describe_difference(names: list[str]) -> str:
-    return "these inputs differ or are unknown: " + ", ".join(name.removeprefix(CONTEXT_PREFIX) for name in names)
+    return "these inputs differ or are unknown: " + ", ".join(map(_describe_input, names))
+
+
+def _describe_input(name: str) -> str:
+    tool = re.match(r'tool \["([\w.-]+)"', name)
+    return f"the selected version of {tool[1]}" if tool else name.removeprefix(CONTEXT_PREFIX)
 
 
 def _find_obstacle(demand: Demand, candidate: Candidate, now_ms: int) -> str:

@@ -308,7 +308,7 @@ async def test_a_range_that_selects_another_version(machine: Machine, tmp_path: 
     await machine.provide(inputs)
     assert await machine.explain(inputs.merged()) == "reused"
     install("99.2.0")
-    assert 'tool ["node", "99"' in await machine.explain(inputs.merged())
+    assert "the selected version of node" in await machine.explain(inputs.merged())
 
 
 async def test_caches(machine: Machine) -> None:
