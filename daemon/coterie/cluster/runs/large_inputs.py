@@ -19,6 +19,7 @@ from coterie_protocols.clock.placement import (
     LargeInput,
 )
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
 
 _CACHE_ACTIONS: Final = ("actions/cache", "actions/cache/restore", "actions/cache/save")
@@ -89,7 +90,8 @@ def predict_reads(jobs: Iterable[PlannedJob]) -> Iterator[ExpectedRead]:
 
 
 def _get_action(step: Step) -> str:
-    return (step.uses or "").partition("@")[0].lower()
+    reference = read_reference(step.uses or "")
+    return reference.key if isinstance(reference, RepositoryAction) else step.uses or ""
 
 
 def _get_job_key(task: str) -> str:

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from coterie.formats.hosts import PORT_MAX
 from coterie.local.prediction.compose_builds import list_compose_services, list_texts
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
@@ -13,7 +14,6 @@ from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
 
 _FIXED_PORT: Final = re.compile(r"(?:127\.0\.0\.1:|0\.0\.0\.0:)?(\d{1,5}):\d+(?:/tcp)?", re.ASCII)
 _PUBLISH: Final = re.compile(r"(?:^|\s)(?:-p[ =]?|--publish[ =])(\S+)")
-_PORT_MAX: Final = 65535
 _FIX: Final = "publish another port, or give jobs a private network (see docs/isolation.md)"
 
 
@@ -34,7 +34,7 @@ def list_published_ports(call: ProgramCall, files: RepositoryFiles) -> Iterator[
 def find_unavailable_ports(mappings: Iterable[str], machine: Machine) -> Iterator[Obstacle]:
     """`mappings` are values of `--publish`. Obstacles are conditional, because a port can be free by then."""
     for port in sorted({int(match[1]) for match in map(_FIXED_PORT.fullmatch, mappings) if match}):
-        error = _try_port(port) if port <= _PORT_MAX and machine.shares_network else None
+        error = _try_port(port) if port <= PORT_MAX and machine.shares_network else None
         if error == errno.EADDRINUSE:
             yield Obstacle("service", f"port {port} is in use on this machine", _FIX, is_conditional=True)
         elif error == errno.EACCES and machine.podman_version:
