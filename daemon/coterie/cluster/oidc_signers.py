@@ -14,7 +14,10 @@ from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 
 KeyState = Literal["active", "next", "retired"]
 """A key is published one rotation before it signs, and until the tokens that it has signed have expired."""
-KEY_STATES: Final[tuple[KeyState, ...]] = ("active", "next", "retired")
+RETIRED_KEYS_MAX: Final = 8
+RETIRED_SLOTS: Final = tuple(f"retired-{number}" for number in range(RETIRED_KEYS_MAX))
+KEY_SLOTS: Final[dict[str, KeyState]] = {"active": "active", "next": "next", **dict.fromkeys(RETIRED_SLOTS, "retired")}
+"""The names under which a signer can publish a key, and the state of the key under each."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,25 +39,25 @@ def list_signers(replica: Replica) -> list[PeerId]:
     return [admin for admin in replica.members.find_with_role("admin") if "active" in read_keys(replica, admin)]
 
 
-def read_keys(replica: Replica, member: PeerId) -> dict[KeyState, PublishedKey]:
-    """Return the keys that a member has published."""
+def read_keys(replica: Replica, member: PeerId) -> dict[str, PublishedKey]:
+    """Return the keys that a member has published, by slot."""
     notes = replica.coterie.get_notes(OIDC_TOPIC)
-    keys: dict[KeyState, PublishedKey] = {}
-    for state in KEY_STATES:
-        first, second = map(notes.get, _name_notes(member, state))
+    keys: dict[str, PublishedKey] = {}
+    for slot in KEY_SLOTS:
+        first, second = map(notes.get, _name_notes(member, slot))
         if first and second:
-            keys[state] = PublishedKey(first.text + second.text, first.time_ms)
+            keys[slot] = PublishedKey(first.text + second.text, first.time_ms)
     return keys
 
 
-def build_key_notes(member: PeerId, moduli: dict[KeyState, str]) -> dict[str, str]:
-    """Return the notes that replace all keys of a member. A modulus is longer than one note."""
+def build_key_notes(member: PeerId, moduli: dict[str, str]) -> dict[str, str]:
+    """Return the notes that set the given slots of a member. A modulus is longer than one note, and "" clears it."""
     notes: dict[str, str] = {}
-    for state in KEY_STATES:
-        modulus, (first, second) = moduli.get(state, ""), _name_notes(member, state)
+    for slot, modulus in moduli.items():
+        first, second = _name_notes(member, slot)
         notes |= {first: modulus[:NOTE_CHARS_MAX], second: modulus[NOTE_CHARS_MAX:]}
     return notes
 
 
-def _name_notes(member: PeerId, state: KeyState) -> tuple[str, str]:
-    return f"{state}/0/{member}", f"{state}/1/{member}"
+def _name_notes(member: PeerId, slot: str) -> tuple[str, str]:
+    return f"{slot}/0/{member}", f"{slot}/1/{member}"

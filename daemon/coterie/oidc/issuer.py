@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+import structlog
 import trio
 
 from coterie.cluster.oidc_signers import list_signers
@@ -20,6 +21,9 @@ from coterie_protocols.names import Cid, RunId
 
 REPLY_S_MAX: Final = SIGNING_S_MAX + 5
 _NO_SIGNER: Final = "no member signs them; run `coterie oidc --enable` on an admin's machine"
+_UNAVAILABLE_HINT: Final = "check its daemon, or add a signer with `coterie oidc --enable`"
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +58,8 @@ class IdentityIssuer:
             try:
                 reply = await self._ask(member, request)
             except (Unreachable, trio.BrokenResourceError, trio.TooSlowError) as error:
-                reply = SigningReply(problem=str(error) or "it did not respond")
+                log.info("a signer did not respond", signer=member, reason=str(error))
+                reply = SigningReply(problem=f"it did not respond; {_UNAVAILABLE_HINT}")
             if reply.token:
                 return IdentityToken(reply.token, reply.subject)
             if reply.is_denial:
@@ -67,7 +72,7 @@ class IdentityIssuer:
         if member == replica.me:
             return await self.signer.answer(member, request)
         if not replica.members.is_online(member):
-            raise Unreachable("it is offline")
+            return SigningReply(problem=f"it is offline; {_UNAVAILABLE_HINT}")
         with trio.fail_after(REPLY_S_MAX):
             async with self.streams.connect(member, SIGNER_SERVICE) as stream:
                 await send_message(stream, request)

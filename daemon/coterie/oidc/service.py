@@ -9,6 +9,9 @@ from typing import Final, Literal
 import trio
 
 from coterie.cluster.oidc_signers import (
+    KEY_SLOTS,
+    RETIRED_KEYS_MAX,
+    RETIRED_SLOTS,
     KeyState,
     build_key_notes,
     get_issuer,
@@ -27,6 +30,7 @@ from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 KEY_FILE: Final = "oidc-keys.json"
 """The key file is at the top of the data directory, so that every backup includes it."""
 _KEY_SET_PATH: Final = ".well-known/jwks.json"
+_RETIRED_S: Final = TOKEN_S + CLOCK_SKEW_S
 _ISSUER: Final = re.compile(r"https://[A-Za-z0-9][\w.-]*(:\d+)?(/[\w.~%-]+)*", re.ASCII)
 
 
@@ -72,8 +76,10 @@ class OidcService:
         return OidcView(
             issuer=issuer,
             keys=tuple(
-                SigningKeyView(members.get_name(signer), members.is_online(signer), get_key_id(modulus), state)
-                for signer, state, modulus in published
+                SigningKeyView(
+                    members.get_name(signer), members.is_online(signer), get_key_id(modulus), KEY_SLOTS[slot]
+                )
+                for signer, slot, modulus in published
             ),
             subjects={repository.name: format_subject(repository) for repository in repositories},
             files=_build_files(issuer, [modulus for _, _, modulus in published]) if issuer else {},
@@ -92,10 +98,9 @@ class OidcService:
         async with self._lock:
             await self.peer.write_notes(OIDC_TOPIC, {OIDC_ISSUER_KEY: issuer})
             own, usable = self._read_own(), self.keys.read()
-            if not all(own.get(state) in usable for state in ("active", "next")):
-                for state in ("active", "next"):
-                    own[state] = own[state] if own.get(state) in usable else await self._add_key()
-                await self._publish(own)
+            if lost := [slot for slot in ("active", "next") if own.get(slot) not in usable]:
+                retired = _retire_active(own) if own and "active" in lost else {}
+                await self._publish(own, retired | {slot: await self._add_key() for slot in lost})
         return self.describe()
 
     async def rotate(self) -> OidcView:
@@ -103,9 +108,10 @@ class OidcService:
         self._require_admin()
         async with self._lock:
             own = self._read_own()
-            if own.get("next") not in self.keys.read():
-                raise UserError("this machine has no key to rotate to", "run this on a signer; see: coterie oidc")
-            await self._publish({"retired": own["active"], "active": own["next"], "next": await self._add_key()})
+            if "next" not in own:
+                raise UserError("this machine is not a signer", "run this on a signer; see: coterie oidc")
+            self._require_keys()
+            await self._publish(own, _retire_active(own) | {"active": own["next"], "next": await self._add_key()})
         return self.describe()
 
     async def disable(self) -> OidcView:
@@ -113,40 +119,58 @@ class OidcService:
         async with self._lock:
             self.keys.delete()
             if self.peer.replica.me in list_signers(self.peer.replica):
-                await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, {}))
+                cleared = dict.fromkeys(KEY_SLOTS, "")
+                await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, cleared))
         return self.describe()
 
     async def _add_key(self) -> str:
         return await trio.to_thread.run_sync(self.keys.add_key)
 
-    async def _publish(self, moduli: dict[KeyState, str]) -> None:
-        """Replace the public keys in one op. The file has both the old and the new keys until then."""
-        await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, moduli))
+    async def _publish(self, own: dict[str, str], changes: dict[str, str]) -> None:
+        """Change public keys in one op. The file has both the old and the new keys until then."""
+        await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, changes))
+        moduli = own | changes
         self.keys.keep_only((moduli["active"], moduli["next"]))
 
-    def _read_own(self) -> dict[KeyState, str]:
-        return {state: modulus for signer, state, modulus in self._iter_published() if signer == self.peer.replica.me}
+    def _read_own(self) -> dict[str, str]:
+        return {slot: modulus for signer, slot, modulus in self._iter_published() if signer == self.peer.replica.me}
 
-    def _iter_published(self) -> Iterator[tuple[PeerId, KeyState, str]]:
-        expired_before_ms = self.wall_ms() - 1000 * (TOKEN_S + CLOCK_SKEW_S)
+    def _iter_published(self) -> Iterator[tuple[PeerId, str, str]]:
+        """Yield the signer, slot and modulus of each key that verifiers need."""
+        expired_before_ms = self.wall_ms() - 1000 * _RETIRED_S
         for signer in list_signers(self.peer.replica):
-            for state, key in read_keys(self.peer.replica, signer).items():
-                if state != "retired" or key.since_ms > expired_before_ms:
-                    yield signer, state, key.modulus
+            for slot, key in read_keys(self.peer.replica, signer).items():
+                if slot not in RETIRED_SLOTS or key.since_ms > expired_before_ms:
+                    yield signer, slot, key.modulus
 
     def _find_problem(self) -> str:
-        needed = {modulus for state, modulus in self._read_own().items() if state != "retired"}
         try:
-            is_complete = needed <= self.keys.read().keys()
+            self._require_keys()
         except UserError as error:
             return f"{error.message}; {error.hint}"
-        return "" if is_complete else "this machine has lost a key; run: coterie oidc --enable --export DIR"
+        return ""
+
+    def _require_keys(self) -> None:
+        needed = {modulus for slot, modulus in self._read_own().items() if slot not in RETIRED_SLOTS}
+        if not needed <= self.keys.read().keys():
+            raise UserError("this machine has lost a key", "run: coterie oidc --enable --export DIR")
 
     def _require_admin(self) -> None:
         if not self.peer.replica.local.may("admin"):
             raise NotAllowed(
                 "only an admin's machine can sign tokens", f"run the command on an admin's machine; {LOST_ADMIN_HINT}"
             )
+
+
+def _retire_active(own: Mapping[str, str]) -> dict[str, str]:
+    """Return the change that keeps the active key in exports until its tokens have expired."""
+    for slot in RETIRED_SLOTS:
+        if slot not in own:
+            return {slot: own["active"]}
+    raise UserError(
+        f"this machine has {RETIRED_KEYS_MAX} retired keys whose tokens may still be valid",
+        f"try again in {_RETIRED_S // 60} minutes",
+    )
 
 
 def _build_files(issuer: str, moduli: list[str]) -> dict[str, str]:

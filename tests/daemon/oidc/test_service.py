@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from coterie.admin.backup.contents import iter_files
-from coterie.cluster.oidc_signers import list_signers, read_keys
+from coterie.cluster.oidc_signers import RETIRED_KEYS_MAX, list_signers, read_keys
 from coterie.oidc.keys import KeyFile
 from coterie.oidc.service import KEY_FILE, OidcService
 from coterie_protocols.clock.ops import Note
@@ -52,6 +52,33 @@ async def test_a_rotation_breaks_neither_old_tokens_nor_old_exports(tmp_path):
         assert is_signed_by(sign(service), service.describe().files), "a restored file does not revive a retired key"
         assert "lost a key" in service.describe().problem
         assert (await service.enable("")).problem == ""
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["rotated", "lost"])
+async def test_each_replaced_key_is_exported_until_its_own_tokens_expire(tmp_path, is_lost):
+    async with open_service(tmp_path) as (node, service):
+
+        async def replace_key():
+            if is_lost:
+                service.keys.delete()
+                with pytest.raises(UserError, match="lost a key"):
+                    await service.rotate()
+            return await (service.enable("") if is_lost else service.rotate())
+
+        await service.enable(ISSUER)
+        tokens, first_expires_ms = [], node.wall_ms + 361_000
+        for _ in range(RETIRED_KEYS_MAX):
+            tokens.append(sign(service))
+            files = (await replace_key()).files
+            assert all(is_signed_by(token, files) for token in tokens)
+            node.wall_ms += 10_000
+        with pytest.raises(UserError, match="retired keys"):
+            await replace_key()
+        node.wall_ms = first_expires_ms
+        files = (await replace_key()).files
+        assert [token for token in tokens if not is_signed_by(token, files)] == tokens[:1]
+        await service.disable()
+        assert [key.state for key in (await service.enable("")).keys] == ["active", "next"]
 
 
 async def test_the_key_file_is_private_backed_up_and_deleted(tmp_path):

@@ -57,7 +57,10 @@ def oidc(
         print_json(document)
         return
     _print_status(document)
-    if directory is not None:
+    if not document["keys"]:
+        if document["issuer"]:
+            print_message(f"or remove {document['issuer']} from each verifier, as with `vault auth disable jwt`")
+    elif directory is not None:
         print_message(f"next: publish {directory} at {document['issuer']}, or give its keys to each verifier")
     elif enable or rotate or disable:
         print_message("next: coterie oidc --export DIR, and update every verifier")
