@@ -62,6 +62,12 @@ class MembershipRecord:
         return self.events[0].header.coterie is None
 
     @property
+    def offered_labels(self) -> tuple[str, ...]:
+        """The labels that this peer joined with, and those of its invitation."""
+        entry_op = self.events[-1].ops[0]
+        return (*self.labels, *(entry_op.certificate.labels if isinstance(entry_op, Join) else ()))
+
+    @property
     def used_recovery_key(self) -> bool:
         """Whether this peer joined with an invitation that never expires."""
         entry_op = self.events[-1].ops[0]

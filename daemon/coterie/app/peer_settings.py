@@ -78,7 +78,7 @@ class MachineProfile:
 
     def list_labels(self, settings: Settings) -> frozenset[str]:
         """Return all labels in lowercase. Raise UserError if they do not fit in an announcement."""
-        labels = (*settings.list_offered_labels(), *self.membership.labels, *self.detected_labels)
+        labels = (*settings.list_offered_labels(), *self.membership.offered_labels, *self.detected_labels)
         if len("".join(labels).encode()) > LABELS_BYTES_MAX:
             raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
         return frozenset(label.lower() for label in labels)
@@ -96,7 +96,7 @@ def build_daemon_runner_settings(
         niceness=STEP_NICENESS,
         policy=settings.policy.to_policy(),
         on_job=audit_log.record,
-        explicit_labels=frozenset(label.lower() for label in (*settings.labels, *membership.labels)),
+        explicit_labels=frozenset(label.lower() for label in (*settings.labels, *membership.offered_labels)),
         shares_gpus=False,
         shares_graphics=settings.job_graphics,
     )

@@ -19,7 +19,9 @@ from coterie.app.init_and_join import (
     read_membership,
     read_token,
 )
+from coterie.app.peer_settings import MachineProfile
 from coterie.network.identity_file import load_identity
+from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.genesis_and_join import (
     LongToken,
@@ -113,6 +115,11 @@ def test_store_without_a_membership_record_is_not_reinitialized(tmp_path: Path, 
     (tmp_path / "founder" / "coterie.db").write_bytes(b"")
     with pytest.raises(UserError, match=r"founding\.cbor is missing"):
         init_coterie(tmp_path / "founder", "office")
+
+
+def test_new_peer_offers_the_labels_of_its_invitation(tmp_path: Path, token: LongToken) -> None:
+    joined = join(tmp_path / "new", token_to_text(token), "workshop", ("fast",), 3)
+    assert MachineProfile(joined, None, (), None).list_labels(Settings()) >= {"fast", "gpu"}
 
 
 def test_new_peer_joins(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:

@@ -136,7 +136,9 @@ class Duration(click.ParamType[float, str]):
     type=click.Choice(ROLES),
     help="Role to grant (repeatable)  [default: submit, work]",
 )
-@click.option("--label", "labels", multiple=True, help="Reserve this label for machines invited with it (repeatable).")
+@click.option(
+    "--label", "labels", multiple=True, help="Make the invited machines offer this runs-on label (repeatable)."
+)
 @click.option(
     "--uses", default=1, show_default=True, type=click.IntRange(1, USES_MAX), help="Number of machines that can join."
 )
