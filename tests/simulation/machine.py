@@ -9,6 +9,7 @@ from typing import Protocol
 import trio
 
 from coterie.network.connections.address_book import AddressBook
+from coterie.peer.blob_download import ActiveFetch
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import PROMISES_KEY, Peer, PeerSettings
 from coterie.ports.tasks import Launcher
@@ -183,7 +184,7 @@ class Machine:
         self.store.crash()
         peer = self.peer = self._new_peer()
         members = peer.replica.state
-        downloads: dict[Cid, trio.Event] = {}
+        downloads: dict[Cid, ActiveFetch] = {}
         network = MemoryNetwork(
             self._medium,
             self.name,

@@ -1,9 +1,10 @@
 """In-memory implementations of the `Blobs` and `Logs` ports, and a handler that serves them."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Container
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from io import BufferedReader, BytesIO
 from pathlib import Path
+from types import MappingProxyType
 from typing import assert_never
 
 from coterie.peer.disk_quotas import DiskQuotas
@@ -153,7 +154,7 @@ def _path(run: RunId, task: str, attempt: int) -> Path:
     return Path(run) / task.replace("/", "_") / str(attempt)
 
 
-def make_request_handler(files: MemoryFiles, downloading: Container[Cid] = ()) -> Serve:
+def make_request_handler(files: MemoryFiles, downloading=MappingProxyType({})) -> Serve:
     """Return a handler for blob and log requests."""
 
     @asynccontextmanager
@@ -161,11 +162,11 @@ def make_request_handler(files: MemoryFiles, downloading: Container[Cid] = ()) -
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():
-                yield _split(files.blob(request.blob)[request.offset :])
+                yield _split(files.blob(request.blob)[request.offset :][: request.length])
             case ChunkListRequest() | RangesRequest():
                 raise BadMessage("source tree not found")
             case AwaitRequest():
-                yield await_blob(files, request.blob, downloading)
+                yield await_blob(files, request, downloading)
             case LogRequest():
                 yield files.read(request.run, request.task, request.attempt, request.offset, request.follow)
             case _:

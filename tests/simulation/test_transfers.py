@@ -6,11 +6,12 @@ from dataclasses import replace
 from math import inf
 
 import pytest
+import trio
 
 from coterie.peer.blob_download import BlobDownload
 from coterie_protocols.clock.ops import Artifact, Cache, TaskSpec
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
-from simulation.faults import Crash, Fault, Slow
+from simulation.faults import Crash, Fault, Pause, Slow
 from simulation.memory_files import MemoryFiles
 from simulation.runner import FakeRunner, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -121,7 +122,7 @@ def test_members_do_not_wait_for_a_congested_neighbor(monkeypatch: pytest.Monkey
     congested = Slow(first, 0.0, 0.0, inf, bytes_per_s=len(TREE) / (8 * COPY_S))
     [(machine, waited_s)] = list_starts(simulate(members, [slow_link("founder"), congested]))
     assert machine != first
-    assert waited_s < 4 * COPY_S
+    assert waited_s < 2 * COPY_S
 
 
 @pytest.fixture
@@ -200,12 +201,33 @@ def test_artifact_crosses_a_slow_link_once(passes_files: None) -> None:
     assert count_copies(swarm, sender="founder") < 1.05
 
 
-def test_job_does_not_wait_for_a_backup_that_is_slower_than_the_producer(passes_files: None) -> None:
+@pytest.mark.parametrize("latency_s", [0.0, 0.2])
+@pytest.mark.parametrize(
+    ("fault", "lost_s"),
+    [
+        (Slow("founder", 0.0, 0.0, inf, bytes_per_s=len(TREE) / (8 * COPY_S)), 10.0),
+        (Slow("founder", 0.0, START_S + 6, inf, bytes_per_s=len(TREE) / (8 * COPY_S)), 12.0),
+        (Pause("founder", START_S + 6, 1000.0), 10.0),
+    ],
+    ids=["congested", "congested later", "frozen"],
+)
+def test_job_does_not_wait_for_a_backup_that_is_slower_than_the_producer(
+    passes_files: None, monkeypatch: pytest.MonkeyPatch, fault: Fault, lost_s: float, latency_s: float
+) -> None:
+    stream, started_at = BlobDownload.stream, []
+
+    def record_start(self, peers):
+        started_at.append((trio.current_time(), peers[0]))
+        return stream(self, peers)
+
+    monkeypatch.setattr(BlobDownload, "stream", record_start)
     members = [
         Member("founder", slots=0),
         Member("laptop", labels=frozenset({"far"})),
         Member("a", labels=SERVER, slots=3),
     ]
-    congested = Slow("founder", 0.0, 0.0, inf, bytes_per_s=len(TREE) / (8 * COPY_S))
-    swarm = simulate_pipeline(members, "laptop", {"build": "far"}, ("server",), [congested])
+    faults = [Slow("laptop", latency_s, 0.0, inf), fault]
+    swarm = simulate_pipeline(members, "laptop", {"build": "far"}, ("server",), faults)
     assert 1 <= swarm.medium.served_bytes["laptop", "a"] / len(TREE) < 1.1
+    [switched_at] = (at for at, peer in started_at if peer == swarm.machines["laptop"].peer_id)
+    assert switched_at - START_S < lost_s

@@ -8,7 +8,6 @@ from importlib.metadata import version
 from typing import Final
 
 import structlog
-import trio
 
 from coterie.app.data_directory import QUOTAS_FILE, has_run_before
 from coterie.app.peer_settings import (
@@ -23,6 +22,7 @@ from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.engine.service.prometheus import EngineMetrics
 from coterie.engine.service.service import ExecutionService
 from coterie.engine.service.tracing import ExecutionTracer, open_tracing
+from coterie.peer.blob_download import ActiveFetch
 from coterie.peer.checks.signature_checks import SubprocessVerifier
 from coterie.peer.disk_quotas import DiskQuotas
 from coterie.peer.fetch_server import UploadProgress
@@ -66,7 +66,7 @@ class DaemonComponents:
     jobs: JobRunner
     source_chunks: StoredSourceChunks
     uploads: UploadProgress = field(default_factory=UploadProgress)
-    downloads: dict[Cid, trio.Event] = field(default_factory=dict[Cid, trio.Event])
+    downloads: dict[Cid, ActiveFetch] = field(default_factory=dict[Cid, ActiveFetch])
 
 
 def build_components(

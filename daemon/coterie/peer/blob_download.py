@@ -4,6 +4,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
@@ -204,6 +205,25 @@ class BlobDownload:
                     data, unread = unread[:length], unread[length:]
                     yield self._count(peer, data)
             await anext(response, b"")  # read the end, so that the stream closes cleanly
+
+
+@dataclass(slots=True)
+class ActiveFetch:
+    """The state of a blob that this machine is fetching."""
+
+    done: trio.Event = field(default_factory=trio.Event)
+    download: BlobDownload | None = None
+    upstream_missing_bytes: int | None = None
+    """While this machine waits for a nearby member, what that member still lacks."""
+
+    def count_awaited_bytes(self, size_bytes: int) -> int:
+        """Return how many bytes have yet to arrive. `size_bytes` is used if there is no chunk list."""
+        if self.upstream_missing_bytes is not None:
+            return self.upstream_missing_bytes
+        if self.download is None:
+            return size_bytes
+        missing_bytes = self.download.count_missing_bytes()
+        return max(0, size_bytes - self.download.position) if missing_bytes is None else missing_bytes
 
 
 async def _read_nothing() -> AsyncGenerator[bytes]:

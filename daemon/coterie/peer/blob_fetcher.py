@@ -2,15 +2,17 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Final, NamedTuple
 
 import structlog
 import trio
 
-from coterie.peer.blob_download import BlobDownload
+from coterie.peer.blob_download import ActiveFetch, BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
 from coterie.peer.inline_plans import expand_plan_untrusted
-from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds
+from coterie.peer.link_speeds import LinkSpeeds
+from coterie.peer.nearby_copy import UPSTREAM_WAIT_S_MAX, NearbyCopy, Upstream, wait_until_stored
 from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
 from coterie.system.wall_clock import format_rfc3339
@@ -22,7 +24,7 @@ from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import TransferEstimated
-from coterie_protocols.sync.requests import AwaitRequest, BlobRequest, encode_request
+from coterie_protocols.sync.requests import AwaitRequest
 
 QUEUED_FETCHES_MAX: Final = 4096
 CONCURRENT_FETCHES_MAX: Final = 4
@@ -33,10 +35,6 @@ REJOIN_S_MAX: Final = 10.0
 CONNECTION_POLL_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 600.0
 ANNOUNCED_PLANS_MAX: Final = 16
-UPSTREAM_WAIT_S_MAX: Final = 600.0
-"""How long to wait for other members to finish their downloads of a blob."""
-PROBE_FRACTION: Final = 1 / 64
-"""The part of a blob that is downloaded to tell a slow source from a slow nearby member."""
 NEARER_PEERS_MAX: Final = 3
 """The number of nearby members that are asked for a blob before its distant source."""
 NEGLIGIBLE_TRANSFER_S: Final = 0.5
@@ -71,7 +69,7 @@ class BlobFetcher:
         is_alive: Callable[[PeerId], bool],
         quotas: DiskQuotas,
         source_chunks: SourceChunks | None = None,
-        fetching: dict[Cid, trio.Event] | None = None,
+        fetching: dict[Cid, ActiveFetch] | None = None,
     ) -> None:
         self._blobs = blobs
         self._network = network
@@ -80,11 +78,10 @@ class BlobFetcher:
         self.quotas = quotas
         self._source_chunks = source_chunks
         self._send_channel, self._receive_channel = trio.open_memory_channel[_Prefetch](QUEUED_FETCHES_MAX)
-        self._fetching: dict[Cid, trio.Event] = {} if fetching is None else fetching
+        self._fetching: dict[Cid, ActiveFetch] = {} if fetching is None else fetching
         self._queued: dict[Cid, _Prefetch] = {}
         """The unfinished background fetches, except for backups."""
         self._speeds = LinkSpeeds(network.get_rtt_s)
-        self._downloads: dict[Cid, BlobDownload] = {}
         self._announced_plans = BoundedCache[Cid, bytes](ANNOUNCED_PLANS_MAX)
         self._stall_timeouts: set[trio.CancelScope] = set()
         self._next_warning_at = float("-inf")
@@ -96,14 +93,14 @@ class BlobFetcher:
         """
         if self._blobs.has(cid):
             return 0
-        download = self._downloads.get(cid)
+        download = self._get_download(cid)
         if download is not None and (missing_bytes := download.count_missing_bytes()) is not None:
             return missing_bytes
         return None if size_bytes is None else max(0, size_bytes - self._blobs.get_partial_size(cid))
 
     def estimate_transfer(self, watch: WatchBlob) -> TransferEstimated:
         """Estimate how long the rest of a blob would take, without any network request."""
-        cid, download = watch.blob, self._downloads.get(watch.blob)
+        cid, download = watch.blob, self._get_download(watch.blob)
         missing_bytes = self.estimate_missing_bytes(cid, watch.size_bytes) or 0
         if download is not None:
             missing_bytes = min(missing_bytes, watch.size_bytes - download.position)
@@ -142,12 +139,18 @@ class BlobFetcher:
                         self._queued[cid] = item
 
     async def require(
-        self, blobs: Sequence[Cid], sources: Sequence[PeerId], return_s: float = 0.0, member: PeerId | None = None
+        self,
+        blobs: Sequence[Cid],
+        sources: Sequence[PeerId],
+        return_s: float = 0.0,
+        member: PeerId | None = None,
+        upstream: Upstream | None = None,
     ) -> None:
         """Wait until all the blobs are stored locally and intact.
 
         Wait up to `return_s` seconds for disconnected members, because a member that is restarting may have the only
-        copy. Sources that are online always get at least REJOIN_S_MAX to reconnect.
+        copy. Sources that are online always get at least REJOIN_S_MAX to reconnect. `upstream` names other members that
+        are downloading the blobs.
 
         Raise TryLater if no reachable peer has a blob or the transfer stalls, QuotaExceeded if the member's quota is
         used up, and UserError on a disk error.
@@ -157,7 +160,7 @@ class BlobFetcher:
             self._stall_timeouts.add(stall_timeout)
             try:
                 for cid in blobs:
-                    while not await self._ensure_present(cid, tuple(sources), member):
+                    while not await self._ensure_present(cid, tuple(sources), member, upstream):
                         if not await self._wait_for_reconnect(sources, started_at, return_s):
                             hint = "try again when more peers are connected"
                             removal = self._blobs.get_removal(cid)
@@ -173,43 +176,6 @@ class BlobFetcher:
             raise TryLater(
                 f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
             )
-
-    async def wait_for_replica(self, cid: Cid, size_bytes: int, source: PeerId, holder: PeerId) -> None:
-        """Wait until `holder` has replicated a blob, if it is much nearer than `source`, which then sends it once."""
-        is_nearer = holder in self._network.connected() and self._speeds.find_nearer((holder,), source)
-        if is_nearer and cid not in self._fetching:
-            await self._wait_instead_of_download(cid, size_bytes, source, (holder,))
-
-    async def _wait_instead_of_download(
-        self, cid: Cid, size_bytes: int | None, source: PeerId, peers: Sequence[PeerId]
-    ) -> PeerId | None:
-        """Like `_wait_for_holder`, but give up once `source` would have sent `size_bytes`, if that is known."""
-        holder = None
-        async with trio.open_nursery() as nursery:
-            if size_bytes is not None:
-                nursery.start_soon(self._limit_to_download_time, nursery.cancel_scope, cid, size_bytes, source)
-            holder = await self._wait_for_holder(cid, peers)
-            nursery.cancel_scope.cancel()
-        return holder
-
-    async def _limit_to_download_time(self, wait: trio.CancelScope, cid: Cid, size_bytes: int, source: PeerId) -> None:
-        """Limit an unexpectedly long wait to the measured time of a download from `source`.
-
-        The estimate alone is not enough: if the source's uplink is the bottleneck, a second download slows both.
-        """
-        started_at = trio.current_time()
-        await trio.sleep(NEARER_FACTOR * size_bytes / self._speeds.estimate(source))
-        probed_at, length = trio.current_time(), int(size_bytes * PROBE_FRACTION)
-        # At offset 0, the source would first verify the blob. An old peer ignores the length, and sends all the rest.
-        probe = BlobRequest(cid, size_bytes - length, length)
-        try:
-            async with self._network.fetch(source, encode_request(probe)) as chunks:
-                async for _ in chunks:
-                    pass
-        except Unreachable as error:
-            log.debug("speed not measured", blob=cid, peer=source, reason=str(error))
-        else:
-            wait.deadline = started_at + (trio.current_time() - probed_at) / PROBE_FRACTION
 
     async def _wait_for_reconnect(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
         """Wait for a disconnected peer to reconnect. Return False on timeout or if there is no peer to wait for."""
@@ -235,7 +201,7 @@ class BlobFetcher:
     async def _process_queue(self) -> None:
         async for cid, sources, member, upstream, is_backup in self._receive_channel.clone():
             try:
-                if is_backup and await self._wait_for_holder(cid, upstream):
+                if is_backup and await self._is_stored_by_any(cid, upstream):
                     continue
                 if not await self._ensure_present(cid, sources, member):
                     log.debug("blob not replicated: no reachable peer has it", blob=cid)
@@ -250,47 +216,53 @@ class BlobFetcher:
             finally:
                 self._queued.pop(cid, None)
 
-    async def _wait_for_holder(self, cid: Cid, peers: Iterable[PeerId]) -> PeerId | None:
-        """Return the first of `peers` that has a blob or completes its download, or None if none does."""
+    async def _is_stored_by_any(self, cid: Cid, peers: Iterable[PeerId]) -> bool:
         with trio.move_on_after(UPSTREAM_WAIT_S_MAX):
             for peer in peers:
-                try:
-                    async with self._network.fetch(peer, encode_request(AwaitRequest(cid))) as progress:
-                        async for _ in progress:
-                            self._reset_stall_timeouts()
-                except Unreachable as error:  # older releases reject the request
-                    log.debug("blob not stored by another member", blob=cid, peer=peer, reason=str(error))
-                else:
-                    return peer
-        return None
+                if await wait_until_stored(self._network, peer, AwaitRequest(cid)):
+                    return True
+        return False
 
-    async def _wait_for_nearby_copy(self, download: BlobDownload) -> PeerId | None:
-        """Wait for a nearby member that is downloading the same large blob, so that its source sends it only once."""
+    async def _select_nearby(self, download: BlobDownload, upstream: Upstream | None) -> Upstream | None:
+        """Return the nearby members that are downloading the same large blob, so that its source sends it only once."""
         item = self._queued.get(download.cid)
-        if item is None or not item.upstream:
+        if item is not None and item.upstream:
+            upstream = Upstream(item.sources[0], item.upstream)
+        if upstream is None:
             return None
-        source, connected = item.sources[0], self._network.connected()
-        upstream = [peer for peer in item.upstream if peer in connected]
-        nearby = self._speeds.find_nearer(upstream, source) or list(filter(self._speeds.is_local, upstream))
-        if not nearby:
+        source, missing_bytes, connected = upstream.source, upstream.missing_bytes, self._network.connected()
+        peers = [peer for peer in upstream.peers if peer in connected]
+        nearby = self._speeds.find_nearer(peers, source)
+        # Every candidate downloads a source tree, so sharing it also pays on a local network.
+        if missing_bytes is None and (nearby := nearby or list(filter(self._speeds.is_local, peers))):
+            await download.prepare(source)
+            missing_bytes = download.count_missing_bytes()
+        if not nearby or (missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES):
             return None
-        await download.prepare(source)
-        missing_bytes = download.count_missing_bytes()
-        if missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES:
-            return None
-        return await self._wait_instead_of_download(download.cid, missing_bytes, source, nearby[:NEARER_PEERS_MAX])
+        return Upstream(source, tuple(nearby[:NEARER_PEERS_MAX]), missing_bytes)
 
-    async def _ensure_present(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
+    def _record_upstream_progress(self, fetch: ActiveFetch, missing_bytes: int) -> None:
+        fetch.upstream_missing_bytes = missing_bytes
+        self._reset_stall_timeouts()
+
+    def _get_download(self, cid: Cid) -> BlobDownload | None:
+        return self._fetching[cid].download if cid in self._fetching else None
+
+    async def _ensure_present(
+        self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, upstream: Upstream | None = None
+    ) -> bool:
         """Fetch a blob unless an intact copy is present, sharing one transfer among concurrent callers."""
         while not (self._blobs.touch(cid) and await self._blobs.verify(cid)):
             in_progress = self._fetching.get(cid)
             if in_progress is None:
-                return await self._fetch_from_any(cid, sources, member)
-            await in_progress.wait()
+                return await self._fetch_from_any(cid, sources, member, upstream)
+            await in_progress.done.wait()
         return True
 
-    async def _fetch_from_any(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
-        done = self._fetching[cid] = trio.Event()
+    async def _fetch_from_any(
+        self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, upstream: Upstream | None
+    ) -> bool:
+        self._fetching[cid] = ActiveFetch()
         try:
             if (content := self._announced_plans.peek(cid)) is not None:
                 await self._store(cid, _yield_once(content), 0, member)
@@ -303,22 +275,25 @@ class BlobFetcher:
                 connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))
             # In a large coterie, an online peer may need to be dialed first.
             unconnected_sources = [peer for peer in sources if peer not in connected]
-            return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member)
+            return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member, upstream)
         finally:
-            del self._fetching[cid]
-            self._downloads.pop(cid, None)
-            done.set()
+            self._fetching.pop(cid).done.set()
 
-    async def _fetch_from_peers(self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None) -> bool:
+    async def _fetch_from_peers(
+        self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None, upstream: Upstream | None
+    ) -> bool:
         """Fetch a blob, continuing wherever an earlier download or another peer stopped.
 
         If the result is wrong, any of its parts may be at fault. Each peer is then asked for the whole blob.
         """
         offset = self._blobs.get_partial_size(cid)
         download = BlobDownload(self._network, cid, offset, self._source_chunks, self._speeds.record)
-        self._downloads[cid] = download
-        if holder := await self._wait_for_nearby_copy(download):
-            peers = tuple(dict.fromkeys((holder, *peers)))
+        fetch = self._fetching[cid]
+        fetch.download = download
+        if nearby := await self._select_nearby(download, upstream):
+            on_report = partial(self._record_upstream_progress, fetch)
+            peers = await NearbyCopy(self._network, self._speeds, cid, nearby, on_report).wait(peers)
+            fetch.upstream_missing_bytes = None
         try:
             await self._receive(download, peers, member)
         except Unreachable:
@@ -341,7 +316,7 @@ class BlobFetcher:
         return False
 
     async def _receive(self, download: BlobDownload, peers: Sequence[PeerId], member: PeerId | None) -> None:
-        self._downloads[download.cid] = download
+        self._fetching[download.cid].download = download
         await self._store(download.cid, download.stream(peers), download.position, member)
 
     async def _store(self, cid: Cid, chunks: AsyncGenerator[bytes], offset: int, member: PeerId | None) -> None:

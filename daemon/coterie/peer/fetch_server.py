@@ -1,14 +1,16 @@
 """The handler for members' `fetch` requests: serves blobs, and the logs of attempts that ran on this machine."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Generator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable, Mapping
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from os import SEEK_END
 from sys import maxsize
+from types import MappingProxyType
 from typing import Final, assert_never
 
 import trio
 
 from coterie.formats.lines import resolve_log_offset
+from coterie.peer.blob_download import ActiveFetch
 from coterie.ports.blobs import Blobs, SourceChunks
 from coterie.ports.network import Serve
 from coterie.ports.tasks import Logs
@@ -24,6 +26,7 @@ from coterie_protocols.sync.requests import (
     LogRequest,
     RangesRequest,
     decode_request_untrusted,
+    encode_progress,
 )
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -31,7 +34,7 @@ UPLOADS_MAX: Final = 256
 DOWNLOAD_START_S_MAX: Final = 1.0
 """How long a download may take to start. The requester may have learned of the run before this machine."""
 AWAIT_POLL_S: Final = 0.05
-PROGRESS_INTERVAL_S: Final = 5.0
+PROGRESS_INTERVAL_S: Final = 0.5
 
 
 class UploadProgress(BoundedCache[Cid, int]):
@@ -58,7 +61,7 @@ def create_fetch_handler(
     find_log: FindLogBlob = _find_no_log,
     uploads: UploadProgress | None = None,
     source_chunks: SourceChunks | None = None,
-    downloading: Container[Cid] = (),
+    downloading: Mapping[Cid, ActiveFetch] = MappingProxyType({}),
 ) -> Serve:
     """Return a handler for fetch requests.
 
@@ -86,7 +89,7 @@ def create_fetch_handler(
                 async with aclosing(_read_chunk_list(source_chunks, request.blob)) as chunks:
                     yield chunks
             case AwaitRequest():
-                async with aclosing(await_blob(blobs, request.blob, downloading)) as chunks:
+                async with aclosing(await_blob(blobs, request, downloading)) as chunks:
                     yield chunks
             case LogRequest():
                 log_blob = find_log(request)
@@ -115,14 +118,19 @@ def create_log_finder(runs: RunQueries) -> FindLogBlob:
     return log_of
 
 
-async def await_blob(blobs: Blobs, cid: Cid, downloading: Container[Cid]) -> AsyncGenerator[bytes]:
-    """Finish once an intact copy of a blob is stored. Meanwhile, yield a byte at intervals to show progress."""
-    started_at = reported_at = trio.current_time()
+async def await_blob(
+    blobs: Blobs, request: AwaitRequest, downloading: Mapping[Cid, ActiveFetch]
+) -> AsyncGenerator[bytes]:
+    """Finish once an intact copy of a blob is stored. Until it is complete, report the missing bytes at intervals."""
+    cid = request.blob
+    started_at = report_at = trio.current_time()
     while not blobs.has(cid) and (cid in downloading or trio.current_time() < started_at + DOWNLOAD_START_S_MAX):
+        if cid in downloading and trio.current_time() >= report_at:
+            report_at = trio.current_time() + PROGRESS_INTERVAL_S
+            yield encode_progress(downloading[cid].count_awaited_bytes(request.size_bytes))
         await trio.sleep(AWAIT_POLL_S)
-        if trio.current_time() >= reported_at + PROGRESS_INTERVAL_S:
-            reported_at = trio.current_time()
-            yield b"."
+    if blobs.has(cid):
+        yield encode_progress(0)
     if not await blobs.verify(cid):
         raise BadMessage("blob not found")
 

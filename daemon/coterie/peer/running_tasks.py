@@ -13,6 +13,7 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
 from coterie.peer.fork_requests import find_rejection
 from coterie.peer.metrics import Metrics
+from coterie.peer.nearby_copy import Upstream
 from coterie.peer.task_log import find_canceller, log_end, log_start
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.peer.worker_tasks import INPUT, WorkerTasks
@@ -183,9 +184,11 @@ class RunningTasks:
 
     def _create_artifact_store(self, task: StartTask, blob_fetcher: BlobFetcher) -> BlobArtifactStore:
         async def fetch(blob: Cid, is_required: bool) -> None:
+            upstream = None
             if replication := self.replica.capacity.find_replication(task.run, blob):
-                await blob_fetcher.wait_for_replica(blob, *replication)
-            await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account)
+                size_bytes, producer, holder = replication
+                upstream = Upstream(producer, (holder,), size_bytes)
+            await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account, upstream)
 
         return BlobArtifactStore(
             self.blobs,

@@ -10,6 +10,7 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 
 REQUEST_BYTES_MAX: Final = 4 * 1024
+PROGRESS_BYTES: Final = 8
 RANGES_MAX: Final = 100
 
 
@@ -31,9 +32,13 @@ class ChunkListRequest:
 
 @dataclass(frozen=True, slots=True)
 class AwaitRequest:
-    """A request to wait until the server has stored a blob. It fails unless the server has it or is downloading it."""
+    """A request to wait until the server has stored a blob. It fails unless the server has it or is downloading it.
+
+    The server reports how many bytes it still lacks. Without a chunk list, it assumes that the blob has `size_bytes`.
+    """
 
     blob: Cid
+    size_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +73,7 @@ def encode_request(request: Request) -> bytes:
         case ChunkListRequest():
             return encode({"kind": "chunks", "cid": request.blob})
         case AwaitRequest():
-            return encode({"kind": "await", "cid": request.blob})
+            return encode({"kind": "await", "cid": request.blob, "size": request.size_bytes})
         case RangesRequest():
             ranges = [{"offset": offset, "length": length} for offset, length in request.ranges]
             return encode({"kind": "ranges", "cid": request.blob, "ranges": ranges})
@@ -85,6 +90,16 @@ def encode_request(request: Request) -> bytes:
             )
 
 
+def encode_progress(missing_bytes: int) -> bytes:
+    """Encode one report of the response to an `AwaitRequest`."""
+    return missing_bytes.to_bytes(PROGRESS_BYTES)
+
+
+def decode_progress_untrusted(data: bytes) -> int:
+    """Return the missing bytes according to the last report in `data`."""
+    return int.from_bytes(data[-PROGRESS_BYTES:])
+
+
 def decode_request_untrusted(data: bytes) -> Request:
     """Decode a request from a member. Raise BadMessage if it is malformed."""
     fields = Fields(decode_value_untrusted(data, REQUEST_BYTES_MAX), "request")
@@ -96,7 +111,7 @@ def decode_request_untrusted(data: bytes) -> Request:
         case "chunks":
             return ChunkListRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
         case "await":
-            return AwaitRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
+            return AwaitRequest(blob_cid_from_text_untrusted(fields.raw("cid")), fields.integer("size", 0, SEQ_MAX))
         case "ranges":
             ranges = fields.items("ranges", RANGES_MAX, _parse_range)
             return RangesRequest(blob_cid_from_text_untrusted(fields.raw("cid")), ranges)

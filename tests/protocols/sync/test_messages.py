@@ -104,7 +104,7 @@ REQUESTS: dict[str, Request] = {
     "blob": BlobRequest(blob_cid_from_digest(bytes(32))),
     "rest of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 1),
     "head of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 0, 1),
-    "await": AwaitRequest(blob_cid_from_digest(bytes(32))),
+    "await": AwaitRequest(blob_cid_from_digest(bytes(32)), 5),
     "chunk list": ChunkListRequest(blob_cid_from_digest(bytes(32))),
     "most ranges": RangesRequest(blob_cid_from_digest(bytes(32)), ((2**53, 2**53),) * RANGES_MAX),
     "log": LogRequest(RunId("r"), "test (3.12, linux)", 2, 10, True),
