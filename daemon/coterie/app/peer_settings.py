@@ -27,7 +27,7 @@ from coterie.store.sqlite import SqliteStore
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError
 from coterie_protocols.membership.group_key import derive_alias
-from coterie_protocols.names import CONTAINERS_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, LABELS_MAX
 from coterie_protocols.policy import Policy, SandboxGap
 from coterie_protocols.presence.announcer import LABELS_BYTES_MAX
 from coterie_protocols.replica.settings import ReplicaSettings
@@ -77,11 +77,18 @@ class MachineProfile:
         return replace(settings.policy.to_policy(), sandbox_gap=gap)
 
     def list_labels(self, settings: Settings) -> frozenset[str]:
-        """Return all labels in lowercase. Raise UserError if they do not fit in an announcement."""
+        """Return all labels in lowercase. Raise UserError if they are too long for an announcement."""
         labels = (*settings.list_offered_labels(), *self.membership.offered_labels, *self.detected_labels)
         if len("".join(labels).encode()) > LABELS_BYTES_MAX:
             raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
-        return frozenset(label.lower() for label in labels)
+        offered = frozenset(label.lower() for label in labels)
+        if len(offered) > LABELS_MAX:  # not an error, because a single machine works without announcements
+            log.warning(
+                f"other members ignore announcements with more than {LABELS_MAX} labels: shorten `labels` or "
+                "`stands_in_for`",
+                labels=len(offered),
+            )
+        return offered
 
     def count_slots(self, settings: Settings) -> int:
         return apply_join_defaults(settings, self.membership).slots if self.isolation.accepts_jobs else 0

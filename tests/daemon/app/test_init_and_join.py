@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from coterie.app.data_directory import instance_lock
 from coterie.app.init_and_join import (
@@ -120,6 +121,12 @@ def test_store_without_a_membership_record_is_not_reinitialized(tmp_path: Path, 
 def test_new_peer_offers_the_labels_of_its_invitation(tmp_path: Path, token: LongToken) -> None:
     joined = join(tmp_path / "new", token_to_text(token), "workshop", ("fast",), 3)
     assert MachineProfile(joined, None, (), None).list_labels(Settings()) >= {"fast", "gpu"}
+
+
+def test_too_many_labels_in_total_are_reported(office: MembershipRecord) -> None:
+    with capture_logs() as logs:
+        MachineProfile(office, None, tuple(f"l{number}" for number in range(30)), None).list_labels(Settings())
+    assert "more than 32 labels" in logs[0]["event"]
 
 
 def test_new_peer_joins(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
