@@ -172,7 +172,7 @@ def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obst
         problem = "Compose applies .dockerignore although the Dockerfile has its own ignore file"
         yield Obstacle("tool", problem, _BUILD_FIRST, is_conditional=True)
     if service.build and len(service.platforms) > 1:
-        problem = "Compose cannot build for several platforms at once in the job's own engine"
+        problem = "Compose cannot build for several platforms in the job's own engine"
         yield Obstacle("tool", problem, _BUILD_FIRST, service.may_skip_build)
     if service.settings:
         yield from _inspect_platforms(service.platforms, machine, is_conditional=True)
