@@ -282,10 +282,11 @@ def _find_newer_target(git: Git, facts: HistoryFacts, options: _CheckoutOptions)
 
     A submitted working tree may be ahead of the remote, or have refs that were never pushed.
     """
+    needs_remote = options.fetched and bool(os.environ.get(TOKEN_VARIABLE))
     try:
-        ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
+        ref, commit = _resolve_remote_ref(git, options.ref, options.pinned, retries=needs_remote)
     except UserError as error:
-        if options.fetched and os.environ.get(TOKEN_VARIABLE):
+        if needs_remote:
             raise
         log_line(f"Cannot get '{options.ref}' from origin, so the submitted version is used: {error}")
         return None
@@ -359,7 +360,7 @@ def _fetch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
     limit_options = [f"--depth={options.depth}"] if options.depth else []
     limit_options += ["--unshallow"] if not options.depth and (git.directory / ".git" / "shallow").exists() else []
     limit_options += [f"--filter={options.filter}"] if options.filter else []
-    git.run(
+    git.download(
         "fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--update-shallow", *limit_options, "origin", *specs
     )
     (git.directory / ".git" / "FETCH_HEAD").unlink(missing_ok=True)
@@ -421,17 +422,18 @@ def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
     return _finish(git, options)
 
 
-def _resolve_remote_ref(git: Git, requested: str, pinned: str) -> tuple[str, str]:
+def _resolve_remote_ref(git: Git, requested: str, pinned: str, *, retries: bool = True) -> tuple[str, str]:
     """Return the full name and the commit of a remote ref, which defaults to the remote's HEAD."""
     if _COMMIT.fullmatch(requested):
         return "", requested.lower()
     if pinned:
         return requested, pinned
+    ask = git.download if retries else git.run
     if not requested:
-        lines = git.run("ls-remote", "--symref", "origin", "HEAD").split("\n")
+        lines = ask("ls-remote", "--symref", "origin", "HEAD").split("\n")
         requested = next((line.split("\t")[0].removeprefix("ref: ") for line in lines if line.startswith("ref:")), "")
     names = [requested] if requested.startswith("refs/") else [f"refs/heads/{requested}", f"refs/tags/{requested}"]
-    ref_lines = git.run("ls-remote", "origin", *names, *(f"{name}^{{}}" for name in names)).split("\n")
+    ref_lines = ask("ls-remote", "origin", *names, *(f"{name}^{{}}" for name in names)).split("\n")
     commits = {name: id_ for id_, name in (line.split("\t", 1) for line in ref_lines if line)}
     for name in names:
         if name in commits:

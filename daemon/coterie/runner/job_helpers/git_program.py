@@ -9,6 +9,7 @@ import os
 import re
 import shlex
 import subprocess
+import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,6 +18,8 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 from uuid import uuid4
 
+from coterie.runner.job_helpers import log_line
+from coterie.runner.job_helpers.retries import RETRY_DELAYS_S, is_temporary_failure
 from coterie_protocols.errors import UserError
 
 _SHA256_CHARS: Final = 64
@@ -43,6 +46,18 @@ class Git:
             message = _SSH_FRAME.sub("", os.fsdecode(process.stderr)).strip() or f"exit code {process.returncode}"
             raise UserError(f"git {arguments[0]} failed: {message}")
         return os.fsdecode(process.stdout)
+
+    def download(self, *arguments: str, stdin: str = "", env: dict[str, str] | None = None) -> str:
+        """Like `run`, but repeat the command if the server fails temporarily."""
+        for delay_s in RETRY_DELAYS_S:
+            try:
+                return self.run(*arguments, stdin=stdin, env=env)
+            except UserError as error:
+                if not is_temporary_failure(error.message):
+                    raise
+                log_line(f"Trying again in {delay_s:g} s, because {error.message}")
+            time.sleep(delay_s)
+        return self.run(*arguments, stdin=stdin, env=env)
 
     def query(self, *arguments: str) -> str:
         """Return the first line of git's output, or "" if the command fails."""

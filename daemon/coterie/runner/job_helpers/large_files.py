@@ -85,7 +85,7 @@ def _download(git: Git, pointers: list[Path]) -> None:
         if git.query("config", "--bool", "core.sparseCheckout") == "true":
             _smudge(git, pointers)  # `git lfs pull` can also write the files that the checkout excludes
         else:
-            git.run("lfs", "pull")
+            git.download("lfs", "pull")
     except UserError:
         if reason := explain_hidden_origin(git.query("ls-remote", "--get-url", "origin")):
             raise UserError(f"cannot download Git LFS files: {reason}") from None
@@ -99,7 +99,7 @@ def _smudge(git: Git, pointers: list[Path]) -> None:
         for name in names:
             (git.directory / name).unlink()  # git would not rewrite a file that matches the index
         pathspecs, env = "".join(f":(literal){name}\0" for name in names), {"GIT_LFS_SKIP_SMUDGE": "0"}
-        git.run("checkout", "--pathspec-from-file=-", "--pathspec-file-nul", stdin=pathspecs, env=env)
+        git.download("checkout", "--pathspec-from-file=-", "--pathspec-file-nul", stdin=pathspecs, env=env)
 
 
 def _list_large_files(git: Git) -> set[Path]:
