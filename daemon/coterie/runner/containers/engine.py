@@ -90,7 +90,12 @@ class Engine:
     async def _run(self, arguments: Sequence[str]) -> tuple[int, bytes, bytes]:
         try:
             process = await trio.run_process(
-                [*self.command, *arguments], capture_stdout=True, capture_stderr=True, check=False, cwd="/"
+                [*self.command, *arguments],
+                capture_stdout=True,
+                capture_stderr=True,
+                check=False,
+                cwd="/",
+                env=self.env,
             )
         except OSError as error:
             raise EngineFailed(f"{self.program}: {error.strerror}") from None

@@ -95,6 +95,17 @@ class ImageStore:
         prefix = (*HELPER_COMMAND[1:], "store", podman, str(self.storage))
         return Engine(HELPER_COMMAND[0], True, "", True, frozenset(), arguments=prefix)
 
+    async def repair(self, podman: str, write: Callable[[str], None]) -> None:
+        """Remove the partial layer that an interrupted pull has left, which the engines of jobs would use.
+
+        Podman does that whenever it loads the layers of a store that it can modify.
+        """
+        try:
+            if any(b'"incomplete"' in file.read_bytes() for file in self.storage.glob("*-layers/layers.json")):
+                await self.build_engine(podman).query("images", "--quiet")
+        except (EngineFailed, OSError) as error:
+            write(f"##[warning]cannot check {self.directory} for the remains of an interrupted pull: {error}")
+
     def find(self, name: str) -> StoredImage | None:
         """Return the image that has a name, and record its use."""
         try:

@@ -2,8 +2,8 @@
 
 import re
 import socket
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -17,10 +17,13 @@ from coterie.runner.containers.image_stores import ImageStore, JobImageStores, S
 from coterie.runner.containers.pulls import ImagePuller, find_image, validate_image_name
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.system.disk import translate_disk_errors
 from coterie.system.wall_clock import unix_ms
 
 TAG_AGE_MS_MAX: Final = 24 * 3600 * 1000
 """After this time a tag is pulled again, so that the first job to ask for it does not fix its version for others."""
+REFRESH_S_MAX: Final = 600.0
+"""Podman waits forever for a registry that has stopped responding."""
 COPY_S_MAX: Final = 1800.0
 LOOKUP_S_MAX: Final = 10.0
 _FROM: Final = re.compile(r"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?", re.I | re.M)
@@ -54,8 +57,9 @@ class StoredImages:
         if stored.source_id or "@" in name or _is_fresh(stored):
             return stored.id
         try:
-            return await self._fetch(spec)
-        except JobStepFailed:
+            with trio.fail_after(REFRESH_S_MAX):
+                return await replace(self, machine=replace(self.machine, retries=False))._fetch(spec)
+        except (JobStepFailed, trio.TooSlowError):
             self.job.write(f"##[warning]Cannot check {name} for a newer version, so the stored image is used.")
             return stored.id
 
@@ -78,18 +82,19 @@ class StoredImages:
         return image.id
 
     async def _pull(self, spec: ContainerSpec, store: ImageStore) -> StoredImage:
-        engine = self._open(store)
-        await self.machine.with_engine(engine).pull(spec)
+        async with self._modify(store) as engine:
+            await self.machine.with_engine(engine).pull(spec)
         if (image := await find_image(engine, qualify_image_name(spec.image))) is None:
             raise JobStepFailed(f"image {spec.image} was pulled, but is missing from {store.directory}")
         store.record(spec.image, stored := StoredImage(image.id, unix_ms()))
         return stored
 
     async def _copy(self, source: Engine, source_id: str, tags: tuple[str, ...]) -> StoredImage:
-        engine, archive = self._open(self.stores.private), self.machine.client.allocate_path("archive")
+        archive = self.machine.client.allocate_path("archive")
         try:
             await source.query("save", "--output", str(archive), source_id, timeout_s=COPY_S_MAX)
-            output = await engine.query("pull", "--quiet", f"docker-archive:{archive}", timeout_s=COPY_S_MAX)
+            async with self._modify(self.stores.private) as engine:
+                output = await engine.query("pull", "--quiet", f"docker-archive:{archive}", timeout_s=COPY_S_MAX)
             image = StoredImage(output.split()[-1], unix_ms(), source_id)
             if tags:
                 await engine.query("tag", image.id, *map(qualify_image_name, tags))
@@ -98,6 +103,19 @@ class StoredImages:
         finally:
             archive.unlink(missing_ok=True)
         return image
+
+    @asynccontextmanager
+    async def _modify(self, store: ImageStore) -> AsyncGenerator[Engine]:
+        """Yield an engine for a pull that may be interrupted. Its temporary files are removed with the job."""
+        engine, temporary_dir = self._open(store), self.machine.client.allocate_path("downloads")
+        with translate_disk_errors(temporary_dir):
+            temporary_dir.mkdir()
+        try:
+            yield replace(engine, env={**engine.build_environment(), "TMPDIR": str(temporary_dir)})
+        except BaseException:
+            with trio.CancelScope(shield=True):  # the running engines of other jobs read this store
+                await store.repair(self.job.client.engine.program, self.job.write)
+            raise
 
     def _open(self, store: ImageStore) -> Engine:
         return store.build_engine(self.job.client.engine.program)

@@ -255,8 +255,9 @@ async def job_containers(
         async with trio.open_nursery() as nursery:
             containers = JobContainers(engines, setup, nursery, directory, start, open_port)
             if setup.own_engine is not None:
-                on_start = partial(make_world_writable, setup.workspace, setup.tools)
-                nursery.start_soon(setup.own_engine[0].serve, on_start, setup.write)
+                service, stores = setup.own_engine
+                on_start = partial(_prepare_engine_start, setup, service.config.podman, stores)
+                nursery.start_soon(service.serve, on_start, setup.write)
             try:
                 yield containers
             finally:
@@ -264,6 +265,12 @@ async def job_containers(
     finally:
         if directory.exists():
             remove_tree(directory)
+
+
+async def _prepare_engine_start(setup: ContainerJobConfig, podman: str, stores: "JobImageStores") -> None:
+    make_world_writable(setup.workspace, setup.tools)
+    for store in stores.readable:  # a daemon may have been killed during a pull
+        await store.repair(podman, setup.write)
 
 
 def make_world_writable(workspace: Workspace, tools: Sequence[Path] = ()) -> None:

@@ -7,7 +7,7 @@ with the job. No request to it needs to be filtered, and nothing that it answers
 import os
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -174,13 +174,13 @@ class JobEngineService:
         engine = JobEngine(self.config.podman, True, "", True, frozenset(), env=env, processes=self._processes)
         return EngineClient(engine, self.config.client_dir, get_processes)
 
-    async def serve(self, on_start: Callable[[], None], write: Callable[[str], None]) -> None:
+    async def serve(self, on_start: Callable[[], Awaitable[None]], write: Callable[[str], None]) -> None:
         """Run until `stop`. The engine restarts if it is killed, as it is when the job exceeds a limit."""
         with self._scope, self._listener:
             for _ in range(STARTS_MAX):
                 await trio.lowlevel.wait_readable(self._listener)
                 self.has_started = True
-                on_start()
+                await on_start()
                 write(STOPPED_PREFIX + await self._run())
         self._stopped.set()
 

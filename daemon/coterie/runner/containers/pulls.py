@@ -2,18 +2,23 @@
 
 import json
 import re
+from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed
+import trio
+
+from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed, find_error_line
 from coterie.runner.containers.image_names import has_loopback_registry, list_exact_names, qualify_image_name
 from coterie.runner.containers.job_engine import JobEngine
 from coterie.runner.containers.logins import LOGINS_HINT, encode_login, replace_logins, use_login
 from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.job_helpers.retries import RETRY_DELAYS_S, is_temporary_failure
 from coterie.runner.steps.step_use import JobStepFailed
 
+_ERROR_LINES_MAX: Final = 10
 _REFERENCE: Final = re.compile(
     r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
 )
@@ -36,6 +41,7 @@ class ImagePuller:
     client: EngineClient
     write: Callable[[str], None]
     uses_machine_logins: bool = False
+    retries: bool = True
 
     def with_engine(self, engine: Engine) -> "ImagePuller":
         return replace(self, client=self.client.with_engine(engine))
@@ -49,13 +55,28 @@ class ImagePuller:
 
     async def pull(self, spec: ContainerSpec) -> None:
         """Pull the image. Raise JobStepFailed on failure."""
-        name = qualify_image_name(spec.image)
+        delays_s = list(RETRY_DELAYS_S if self.retries else ())
+        while error := await self._try_pull(spec):
+            failure = f"image {spec.image} is not available locally and cannot be pulled"
+            if not is_temporary_failure(error):
+                raise JobStepFailed(failure + ("" if spec.username else self.logins_hint))
+            if not delays_s:
+                raise JobStepFailed(f"{failure}. Check its registry, and rerun the job. {error}")
+            self.write(f"Trying again in {delays_s[0]:g} s")
+            await trio.sleep(delays_s.pop(0))
+
+    async def _try_pull(self, spec: ContainerSpec) -> str:
+        """Return the engine's error, or "" on success."""
+        name, output = qualify_image_name(spec.image), deque[str](maxlen=_ERROR_LINES_MAX)
+
+        def write(line: str) -> None:
+            output.append(line)
+            self.write(line)
+
         options = ["--tls-verify=false"] if self.client.engine.is_podman and has_loopback_registry(name) else []
         with self.select_logins(spec) as env:
-            exit_status = await self.client.run("pull", *options, name, env=env, listener=self.write)
-        if not exit_status.ok:
-            hint = "" if spec.username else self.logins_hint
-            raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled{hint}")
+            exit_status = await self.client.run("pull", *options, name, env=env, listener=write)
+        return "" if exit_status.ok else find_error_line(output) or str(exit_status)
 
     def select_logins(self, spec: ContainerSpec | None = None) -> AbstractContextManager[Mapping[str, str]]:
         """Provide the variables for a client that may pull images. A container's own `credentials` take precedence."""
