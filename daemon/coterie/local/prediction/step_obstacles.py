@@ -79,7 +79,7 @@ _SHARED_PROJECT: Final = Obstacle(
     is_conditional=True,
 )
 _SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
-_KERNEL_PROGRAMS: Final = ("losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
+_MACHINE_PROGRAMS: Final = ("hostnamectl", "losetup", "modprobe", "snap", "swapoff", "swapon", "timedatectl", "udevadm")
 _KERNEL_SETTING: Final = re.compile(r"(?:fs|kernel|vm)\.[\w.]+=")
 _START_COMMANDS: Final = ("start", "restart", "--now")
 _REFUSING_ROOT: Final = ("initdb", "pg_ctl", "pg_upgrade", "postgres", "elasticsearch", "opensearch", "makepkg")
@@ -213,9 +213,10 @@ class StepInspector:
         if machine.uses_own_sudo:
             if machine.root_remedy:
                 yield Obstacle("sandbox", "sudo needs a password on this machine", machine.root_remedy)
-        elif (changes_kernel or call.program in _KERNEL_PROGRAMS) and machine.is_sandboxed:
+        elif (changes_kernel or call.program in _MACHINE_PROGRAMS) and machine.is_sandboxed:
             fix = "make that change on the machine, and skip the step with `if: runner.environment == 'github-hosted'`"
-            yield Obstacle("sandbox", f"sudo {call.program} cannot change the machine from the sandbox", fix)
+            problem = f"sudo {call.program} cannot change the machine from the sandbox"
+            yield Obstacle("sandbox", problem, fix, is_conditional=call.program == "swapoff")  # there may be no swap
         elif call.user != "root" and "$" not in call.user and not machine.can_switch_users:
             fix = "give Coterie's user subordinate IDs (`apt install uidmap`; see subuid(5))"
             yield Obstacle("sandbox", f"sudo cannot switch to the user {call.user}", fix)
