@@ -1,16 +1,21 @@
-"""A signer with old state signs nothing for a job whose end a quorum has stored, even if that job's machine asks."""
+"""A signer with old state signs nothing for a job whose end a quorum has stored, and revives no withdrawn key."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 import trio.testing
 
+from coterie.oidc.keys import KeyFile
 from coterie.oidc.read_barrier import ReadBarrier
+from coterie.oidc.service import OidcService
 from coterie.oidc.signer import TOKEN_S, SigningReply, SigningRequest
 from coterie.ports.network import Unreachable
+from coterie_protocols.errors import TryLater
 from simulation.faults import Fault, Partition, Pause
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -49,6 +54,19 @@ class Job:
         arguments = machine.peer, machine.settings.key, machine.files, machine.blob_fetcher
         signer = build_signer(self.directory, *arguments, SimulatedStreams(self.swarm, delay_s), machine.wall_ms)
         return await signer.answer(self.swarm.machines[HOLDER].peer_id, self.request)
+
+    def build_service(self) -> OidcService:
+        machine = self.swarm.machines[SIGNER]
+        barrier = ReadBarrier(machine.peer, SimulatedStreams(self.swarm))
+        return OidcService(machine.peer, KeyFile(self.directory / "keys"), barrier, machine.wall_ms)
+
+    async def restore_signer(self, backup: list) -> None:
+        machine = self.swarm.machines[SIGNER]
+        machine.kill()
+        machine.restore(backup)
+        self.swarm.checkers.forget(SIGNER)
+        await trio.sleep(1.0)
+        machine.allow_start()
 
     def is_running_for(self, name: str) -> bool:
         runs, holder = self.swarm.machines[name].replica.runs, self.swarm.machines[HOLDER].peer_id
@@ -89,7 +107,7 @@ def cut(first: str, second: str, from_s: float, to_s: float = FOREVER_S) -> Part
 def test_a_signer_that_is_cut_off_signs_nothing(tmp_path):
     async def scenario(job: Job) -> None:
         await job.swarm.until(ENDED_S)
-        assert "quorum" in await job.ask_with_old_state()
+        assert "quorum of the voters; missing: b, c;" in await job.ask_with_old_state()
 
     simulate(tmp_path, scenario, cut(SIGNER, HOLDER, RUNNING_S), cut(SIGNER, THIRD, RUNNING_S))
 
@@ -110,11 +128,7 @@ def test_a_restored_signer_does_not_count_toward_the_quorum(tmp_path):
         backup = list(machine.store.replay())
         await job.swarm.until(ENDED_S)
         assert not job.is_running_for(SIGNER)
-        machine.kill()
-        machine.restore(backup)
-        job.swarm.checkers.forget(SIGNER)
-        await trio.sleep(1.0)
-        machine.allow_start()
+        await job.restore_signer(backup)
         await job.swarm.until(2 * ENDED_S)
         assert job.swarm.machines[THIRD].peer_id in machine.network.connected()
         assert "quorum" in await job.ask_with_old_state()
@@ -130,3 +144,40 @@ def test_a_delay_after_the_voters_have_responded_does_not_extend_a_token(tmp_pat
         assert (claims["exp"], claims["environment"]) == (asked_s + TOKEN_S, "production")
 
     simulate(tmp_path, scenario, environment="environment: production")
+
+
+def test_a_restored_signer_neither_exports_nor_publishes_withdrawn_keys(tmp_path):
+    async def scenario(job: Job) -> None:
+        backup = list(job.swarm.machines[SIGNER].store.replay())
+        await job.build_service().disable()
+        await job.swarm.until(ENDED_S + 1)
+        await job.restore_signer(backup)
+        await job.swarm.until(2 * ENDED_S)
+        service = job.build_service()
+        assert service.describe().keys
+        for operation in (service.export, service.rotate, partial(service.enable, "")):
+            with pytest.raises(TryLater, match="quorum"):
+                await operation()
+        await job.swarm.until(4 * ENDED_S)
+        assert (await service.export()).keys == ()
+
+    simulate(tmp_path, scenario, *(cut(SIGNER, other, ENDED_S, 3 * ENDED_S) for other in (HOLDER, THIRD)))
+
+
+def test_disabling_without_a_quorum_drops_the_known_keys_but_does_not_report_success(tmp_path):
+    async def scenario(job: Job) -> None:
+        await job.swarm.until(ENDED_S)
+        service = job.build_service()
+        with pytest.raises(TryLater, match="quorum"):
+            await service.disable()
+        assert (service.keys.read(), service.describe().keys) == ({}, ())
+
+    simulate(tmp_path, scenario, cut(SIGNER, HOLDER, RUNNING_S), cut(SIGNER, THIRD, RUNNING_S))
+
+
+def test_a_signer_waits_for_a_quorum_that_is_about_to_return(tmp_path):
+    async def scenario(job: Job) -> None:
+        await job.swarm.until(ENDED_S - 1)
+        assert (await job.build_service().export()).keys
+
+    simulate(tmp_path, scenario, *(cut(SIGNER, other, RUNNING_S, ENDED_S) for other in (HOLDER, THIRD)))

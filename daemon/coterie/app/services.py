@@ -224,7 +224,7 @@ def build_services(
         run_links=links,
         serve_web=build_web_server(web, backend).run if web.url else None,
         may_sign_in=(lambda: peer.replica.members.may_vouch(peer.replica.me)) if web.sign_in else None,
-        oidc=OidcService(peer, signing_keys, unix_ms),
+        oidc=OidcService(peer, signing_keys, barrier, unix_ms),
         shells=shells,
         shared_values=sharing,
         people=people,

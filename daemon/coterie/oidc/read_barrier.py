@@ -22,6 +22,7 @@ from coterie_protocols.names import Cid
 
 HEADS_SERVICE: Final = "heads"
 QUORUM_WAIT_S_MAX: Final = 10.0
+_RETRY_S: Final = 0.5
 _RECHECK_S: Final = 0.1
 """Events that change no run do not wake the watchers of a peer."""
 
@@ -45,16 +46,22 @@ class ReadBarrier:
         await send_message(stream, self._describe())
 
     async def wait(self) -> None:
-        """Catch up with a quorum. Raise TryLater if none responds."""
+        """Catch up with a quorum. Raise TryLater if none responds in time."""
         replica = self.peer.replica
         restored_by_voter: dict[PeerId, bool] = {}
         voters = replica.finality.voters
         with trio.move_on_after(QUORUM_WAIT_S_MAX):
-            while await self._ask_all(voters, restored_by_voter):
-                if voters == replica.finality.voters:
+            while True:
+                has_quorum = await self._ask_all(voters, restored_by_voter)
+                if voters != replica.finality.voters:
+                    voters, restored_by_voter = replica.finality.voters, {}
+                elif has_quorum:
                     return
-                voters, restored_by_voter = replica.finality.voters, {}
-        missing = ", ".join(replica.members.get_name(voter) for voter in voters if voter not in restored_by_voter)
+                else:  # a voter may be reconnecting, or a removed one is about to be replaced
+                    await trio.sleep(_RETRY_S)
+        # Without a quorum, the reachable voters abstain too.
+        silent = replica.finality.missing_voters or [voter for voter in voters if voter not in restored_by_voter]
+        missing = ", ".join(map(replica.members.get_name, silent))
         raise TryLater(f"it cannot reach a quorum of the voters; missing: {missing}", "see: coterie voters list")
 
     async def _ask_all(self, voters: tuple[PeerId, ...], restored_by_voter: dict[PeerId, bool]) -> bool:

@@ -20,9 +20,10 @@ from coterie.cluster.oidc_signers import (
 )
 from coterie.oidc.claims import CLAIM_NAMES, can_have_tokens, format_subject
 from coterie.oidc.keys import ALGORITHM, KeyFile, build_public_pem, build_web_key, get_key_id
+from coterie.oidc.read_barrier import ReadBarrier
 from coterie.oidc.signer import CLOCK_SKEW_S, TOKEN_S
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
@@ -66,6 +67,7 @@ class OidcService:
 
     peer: Peer
     keys: KeyFile
+    barrier: ReadBarrier
     wall_ms: Callable[[], int]
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
@@ -86,8 +88,14 @@ class OidcService:
             problem=self._find_problem(),
         )
 
+    async def export(self) -> OidcView:
+        """Like `describe`, but without any key whose withdrawal a quorum has stored."""
+        await self._catch_up("nothing was exported")
+        return self.describe()
+
     async def enable(self, issuer: str) -> OidcView:
         """Make this machine a signer, keeping the keys that it has. An empty `issuer` keeps the coterie's."""
+        await self._catch_up("no key was changed")
         self._require_admin()
         issuer = issuer.removesuffix("/") or get_issuer(self.peer.replica)
         if not _ISSUER.fullmatch(issuer) or len(issuer) > NOTE_CHARS_MAX:
@@ -105,6 +113,7 @@ class OidcService:
 
     async def rotate(self) -> OidcView:
         """Sign with the key that verifiers already know as the next one, and publish another."""
+        await self._catch_up("no key was changed")
         self._require_admin()
         async with self._lock:
             own = self._read_own()
@@ -118,10 +127,25 @@ class OidcService:
         """Delete this machine's private keys, and withdraw the public ones."""
         async with self._lock:
             self.keys.delete()
-            if self.peer.replica.me in list_signers(self.peer.replica):
-                cleared = dict.fromkeys(KEY_SLOTS, "")
-                await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, cleared))
+            await self._withdraw()  # the keys may have leaked, so this does not wait for a quorum
+            await self._catch_up("the private keys were deleted, but other members may still export the public ones")
+            await self._withdraw()
         return self.describe()
+
+    async def _catch_up(self, consequence: str) -> None:
+        """Learn the current keys. A machine that was restored or offline may know some that have since leaked."""
+        try:
+            await self.barrier.wait()
+        except TryLater as error:
+            raise TryLater(
+                f"{consequence}: this machine may be out of date, and {error.message}",
+                f"repeat the command when a quorum is reachable; {error.hint}",
+            ) from None
+
+    async def _withdraw(self) -> None:
+        replica = self.peer.replica
+        if replica.me in list_signers(replica):
+            await self.peer.write_notes(OIDC_TOPIC, build_key_notes(replica.me, dict.fromkeys(KEY_SLOTS, "")))
 
     async def _add_key(self) -> str:
         return await trio.to_thread.run_sync(self.keys.add_key)

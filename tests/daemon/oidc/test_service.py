@@ -4,6 +4,7 @@ import json
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
 from coterie.admin.backup.contents import iter_files
 from coterie.cluster.oidc_signers import RETIRED_KEYS_MAX, list_signers, read_keys
@@ -17,11 +18,18 @@ from support.oidc_harness import ISSUER, build_notes, is_signed_by
 from support.peer_harness import PeerHarness
 
 
+class CaughtUp:
+    """A read barrier with nothing to wait for. The simulations cover machines that are behind."""
+
+    async def wait(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+
 @asynccontextmanager
 async def open_service(directory, history=None, number=1):
     node = PeerHarness(history, number)
     async with node.start():
-        yield node, OidcService(node.peer, KeyFile(directory / KEY_FILE), lambda: node.wall_ms)
+        yield node, OidcService(node.peer, KeyFile(directory / KEY_FILE), CaughtUp(), lambda: node.wall_ms)
 
 
 def sign(service: OidcService) -> str:

@@ -24,6 +24,11 @@ def build_oidc_router(oidc: OidcService) -> APIRouter:
         """Return the issuer, the signers' public keys, and the documents that verifiers read."""
         return build_json_response(oidc.describe())
 
+    @router.get("/export", **describe_response(OidcView))
+    async def export_oidc_keys() -> Response:
+        """Catch up with a quorum of the voters, and return the documents that verifiers read."""
+        return build_json_response(await oidc.export())
+
     @router.post("/enable", **describe_response(OidcView))
     async def enable_oidc(body: SignerBody) -> Response:
         """Make this machine a signer."""

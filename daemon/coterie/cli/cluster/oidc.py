@@ -20,7 +20,7 @@ _PUBLIC: Final = 0o644
 
 @click.command("oidc", epilog=f"Example:  {_ENABLE}")
 @daemon_options
-@click.option("--enable", is_flag=True, help="Make this machine a signer. It needs the admin role.")
+@click.option("--enable", is_flag=True, help="Make this machine a signer. It needs the admin and submit roles.")
 @click.option("--issuer", metavar="URL", default="", help="With --enable, the URL that tokens name as their issuer.")
 @click.option("--rotate", is_flag=True, help="Sign with the next key, which the last export already contains.")
 @click.option("--disable", is_flag=True, help="Delete this machine's keys, and withdraw them from future exports.")
@@ -49,8 +49,12 @@ def oidc(
             (directory / ".well-known").mkdir(parents=True, exist_ok=True)
     if enable:
         document = client.enable_oidc(issuer)
+    elif rotate:
+        document = client.rotate_oidc_key()
+    elif disable:
+        document = client.disable_oidc()
     else:
-        document = client.rotate_oidc_key() if rotate else client.disable_oidc() if disable else client.describe_oidc()
+        document = client.describe_oidc() if directory is None else client.export_oidc_keys()
     if directory is not None:
         _export(document["files"], directory)
     if as_json:

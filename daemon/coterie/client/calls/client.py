@@ -288,6 +288,10 @@ class Client(ExecutionCalls, TaskCalls):
         """Return the issuer of OpenID Connect tokens, its public keys, and the documents that verifiers read."""
         return self._call("GET", "/v1/oidc")
 
+    def export_oidc_keys(self) -> OidcDocument:
+        """Like `describe_oidc`, but catch up with a quorum of the voters first. Use this to update verifiers."""
+        return self._call("GET", "/v1/oidc/export")
+
     def enable_oidc(self, issuer: str = "") -> OidcDocument:
         """Make this machine a signer of OpenID Connect tokens. Without `issuer`, the coterie keeps its URL."""
         return self._post("/v1/oidc/enable", {"issuer": issuer})
