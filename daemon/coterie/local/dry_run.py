@@ -97,7 +97,9 @@ class _DryRun(WorkflowRun):
             token_fix="" if TOKEN_NAME in request.secrets else f"add --secret {TOKEN_NAME}",
         )
         jobs = [
-            InspectedJob(job.id, job.planned, job.workflow.submission)
+            InspectedJob(
+                job.id, job.planned, job.workflow.submission, permissions=job.workflow.get_permissions(job.planned)
+            )
             for job in self.machine.iter_jobs()
             if job.outcome.status != "skipped" or _needs_rejected_job(job)
         ]

@@ -23,7 +23,7 @@ from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.secret_usage import mentions_token
-from coterie_protocols.workflow.token_permissions import WRITE_ALL, requests_identity, resolve_permissions
+from coterie_protocols.workflow.token_permissions import WRITE_ALL, Permissions, names_identity, resolve_permissions
 from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
 
 _CHECK_RUN_ID: Final = re.compile(r"(?<![\w.-])job(?:\.check_run_id(?![\w-])|\['check_run_id'\])", re.IGNORECASE)
@@ -59,6 +59,8 @@ class InspectedJob:
     submission: Submission
     has_event: bool = True
     """False if the submission's event and inputs are placeholders."""
+    permissions: Permissions | None = None
+    """None if the callers of its workflow are unknown."""
 
 
 def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities, root: Path) -> list[Obstacle]:
@@ -121,7 +123,8 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
     yield from _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
-    if steps and requests_identity(job.submission, job.planned.job):
+    permissions = _get_permissions(job)
+    if steps and names_identity(permissions):
         if needs_forge_identity(steps):
             problem = "trusted publishing and attestations do not accept Coterie's OpenID Connect tokens"
             yield Obstacle("token", problem, "give the job a secret for that service, or keep it on the forge")
@@ -130,7 +133,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             problem = "OpenID Connect tokens (id-token: write) are not available"
             yield Obstacle("token", problem, capabilities.identity_fix, is_conditional=not _uses_identity(steps))
     for login in filter(_needs_identity, reachable):
-        if not _may_have_identity(job):
+        if permissions.get("id-token") != "write":
             problem = "a login needs an OpenID Connect token, which the job may not request"
             yield Obstacle("token", problem, "add `id-token: write` to its `permissions`", login.is_conditional)
     if capabilities.token_fix and (_uses_token(job, steps) or any(map(_needs_default_token, reachable))):
@@ -169,10 +172,11 @@ def _uses_identity(steps: Iterable[Step]) -> bool:
     return any(map(_IDENTITY_USE.search, texts))
 
 
-def _may_have_identity(job: InspectedJob) -> bool:
+def _get_permissions(job: InspectedJob) -> Permissions:
+    if job.permissions is not None:
+        return job.permissions
     is_callable = any(trigger.event == "workflow_call" for trigger in job.submission.plan.triggers)
-    permissions = resolve_permissions(job.submission, job.planned.job, caller=WRITE_ALL if is_callable else None)
-    return permissions.get("id-token") == "write"
+    return resolve_permissions(job.submission, job.planned.job, caller=WRITE_ALL if is_callable else None)
 
 
 def _needs_identity(step: ReachableStep) -> bool:

@@ -169,3 +169,16 @@ def test_doctor_reports_an_engine_that_responds_but_starts_nothing(
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     check = check_container_engine(Settings(container_engine="docker", isolation="host"))
     assert (check.level, "no runtime" in check.value) == ("warn", True), check.value
+
+
+@pytest.mark.parametrize(
+    ("permissions", "expected"),
+    [("{id-token: write}", "are not available"), ("{}", "may not request")],
+)
+def test_dry_run_applies_the_permissions_of_a_caller(
+    workflow: Path, capsys: pytest.CaptureFixture[str], permissions: str, expected: str
+) -> None:
+    login = "{runs-on: ubuntu-latest, steps: [{uses: hashicorp/vault-action@v3, with: {method: jwt}}]}"
+    workflow.with_name("login.yml").write_text(f"on: workflow_call\njobs: {{login: {login}}}")
+    workflow.write_text(f"on: push\njobs: {{a: {{permissions: {permissions}, uses: ./.github/workflows/login.yml}}}}")
+    assert f"{expected}: a / login" in run_command(capsys, "run", str(workflow), "--dry-run").out
