@@ -31,13 +31,13 @@ class ImageRegistry:
     client_settings: Path
     """A registries.conf that allows plain HTTP for this registry, and makes it stand in for Docker Hub."""
 
-    def push(self, name: str, variant: str = "") -> str:
+    def push(self, name: str, variant: str = "", layer: bytes = b"") -> str:
         """Upload a variant of the test image and return its reference.
 
         The machine's engine takes no part: tests in other processes share it, and Podman can remove a layer that
         a concurrent commit is about to use.
         """
-        layer = build_image_archive()
+        layer = layer or build_image_archive()
         config = {
             "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
             "os": "linux",

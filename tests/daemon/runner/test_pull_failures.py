@@ -2,10 +2,12 @@
 
 import json
 import shutil
+import tarfile
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -88,3 +90,34 @@ async def test_a_step_does_not_get_the_partial_layer_of_an_interrupted_pull(tmp_
     next(storage.glob("*-images/images.json")).unlink()
     shutil.rmtree(next(storage.rglob("bin")))
     assert (await run(harness, f"- run: docker run {front.image} true")).status == "success", harness.log.text
+
+
+async def test_concurrent_jobs_pull_an_image_once(tmp_path: Path) -> None:
+    async def succeed(name: str) -> None:
+        harness = make_harness(tmp_path / name)
+        result = await run(harness, f"- {{uses: 'docker://{image}', with: {{args: env}}}}")
+        assert result.status == "success", harness.log.text
+
+    with serve_registry(tmp_path / "registry") as registry:
+        image = registry.push("app")
+        async with trio.open_nursery() as nursery:
+            for name in "abc":
+                nursery.start_soon(succeed, name)
+        assert registry.count_downloads() == 2, "the configuration and the layer"
+
+
+async def test_a_cancelled_pull_finishes_its_layer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def has_layer(text: str) -> bool:
+        return any(text in file.read_text() for file in tmp_path.glob("images/*/storage/*-layers/layers.json"))
+
+    monkeypatch.setattr("coterie.runner.containers.image_stores.ImageStore.repair", AsyncMock())
+    layer = b"".join(tarfile.TarInfo(f"file{number}").tobuf() for number in range(3000)) + bytes(1024)
+    with serve_registry(tmp_path / "registry") as registry:
+        steps = f"- uses: docker://{registry.push('app', layer=layer)}"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(run, make_harness(tmp_path / "runner"), steps)
+            with trio.fail_after(TIMEOUT_S):
+                while not has_layer('"id"'):  # noqa: ASYNC110 - another process writes the file
+                    await trio.sleep(0.005)
+            nursery.cancel_scope.cancel()
+    assert not has_layer("incomplete")

@@ -14,6 +14,7 @@ import trio
 from coterie.runner.containers.engine import Engine, EngineFailed
 from coterie.runner.containers.image_names import HUB, is_official_image, qualify_image_name
 from coterie.runner.containers.image_stores import ImageStore, JobImageStores, StoredImage, find_stored_image
+from coterie.runner.containers.pull_locks import cancel_between_layers, serialize_pulls
 from coterie.runner.containers.pulls import ImagePuller, find_image, validate_image_name
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
@@ -42,7 +43,7 @@ class StoredImages:
 
         An image that a step has built comes first, and then one that the machine's own engine has.
         """
-        name, stores = validate_image_name(spec.image), self.stores
+        name, stores, asked_ms = validate_image_name(spec.image), self.stores, unix_ms()
         stored = next(filter(None, (store.find(name) for store in stores.readable)), None)
         visible = await find_image(self.job.client.engine, name)
         if visible and (stored is None or stored.id != visible.id):
@@ -53,40 +54,44 @@ class StoredImages:
                 stores.private.record(name, stored)
             return stored.id
         if visible is None or stored is None:
-            return await self._fetch(spec)
+            return await self._fetch(spec, asked_ms)
         if stored.source_id or "@" in name or _is_fresh(stored):
             return stored.id
         try:
             with trio.fail_after(REFRESH_S_MAX):
-                return await replace(self, machine=replace(self.machine, retries=False))._fetch(spec)
+                return await replace(self, machine=replace(self.machine, retries=False))._fetch(spec, asked_ms)
         except (JobStepFailed, trio.TooSlowError):
             self.job.write(f"##[warning]Cannot check {name} for a newer version, so the stored image is used.")
             return stored.id
 
-    async def _fetch(self, spec: ContainerSpec) -> str:
+    async def _fetch(self, spec: ContainerSpec, asked_ms: int) -> str:
         """Add an image to one of the job's stores, and return its ID."""
         name, stores = spec.image, self.stores
         if stores.shared and is_official_image(name) and not spec.username:
-            return (await self._pull(spec, stores.shared)).id
+            return (await self._pull(spec, stores.shared, asked_ms)).id
         is_pinned = "@" in name  # a copy would have another digest
         if spec.username or self.machine.uses_machine_logins or is_pinned or not await has_public_registry(name):
-            return (await self._pull(spec, stores.private)).id
+            return (await self._pull(spec, stores.private, asked_ms)).id
         with ExitStack() as stack:
             await (downloads := stores.get_download_store(name)).open(stack, creates=True)
             if (download := downloads.find(name)) is None or not _is_fresh(download):
-                download = await self._pull(spec, downloads)
+                download = await self._pull(spec, downloads, asked_ms)
             image = stores.private.find(name)
             if image is None or image.id != download.id:
                 image = await self._copy(self._open(downloads), download.id, (name,))
         stores.private.record(name, replace(download, id=image.id))
         return image.id
 
-    async def _pull(self, spec: ContainerSpec, store: ImageStore) -> StoredImage:
-        async with self._modify(store) as engine:
-            await self.machine.with_engine(engine).pull(spec)
-        if (image := await find_image(engine, qualify_image_name(spec.image))) is None:
-            raise JobStepFailed(f"image {spec.image} was pulled, but is missing from {store.directory}")
-        store.record(spec.image, stored := StoredImage(image.id, unix_ms()))
+    async def _pull(self, spec: ContainerSpec, store: ImageStore, asked_ms: int) -> StoredImage:
+        """Pull an image, unless another job has added it to the store since this one asked for it."""
+        async with serialize_pulls(store, spec.image):
+            if (stored := store.find(spec.image)) and stored.pulled_ms >= asked_ms:
+                return stored
+            async with self._modify(store) as engine:
+                await self.machine.with_engine(engine).pull(spec)
+            if (image := await find_image(engine, qualify_image_name(spec.image))) is None:
+                raise JobStepFailed(f"image {spec.image} was pulled, but is missing from {store.directory}")
+            store.record(spec.image, stored := StoredImage(image.id, unix_ms()))
         return stored
 
     async def _copy(self, source: Engine, source_id: str, tags: tuple[str, ...]) -> StoredImage:
@@ -111,7 +116,8 @@ class StoredImages:
         with translate_disk_errors(temporary_dir):
             temporary_dir.mkdir()
         try:
-            yield replace(engine, env={**engine.build_environment(), "TMPDIR": str(temporary_dir)})
+            async with cancel_between_layers(store):
+                yield replace(engine, env={**engine.build_environment(), "TMPDIR": str(temporary_dir)})
         except BaseException:
             with trio.CancelScope(shield=True):  # the running engines of other jobs read this store
                 await store.repair(self.job.client.engine.program, self.job.write)
