@@ -17,8 +17,10 @@ from coterie.local.prediction.published_ports import find_unavailable_ports, lis
 from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.containers.engines import INSTALL_HINT
+from coterie.runner.containers.image_names import IMAGE_NAME_HINT, is_valid_image_name
 from coterie_protocols.names import CONTAINERS_LABEL
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
+from coterie_protocols.workflow.action_reference import IMAGE_PREFIX, ImageAction, RepositoryAction, read_reference
+from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
@@ -202,6 +204,8 @@ def _inspect_on_machine(
     job: PlannedJob, steps: Iterable[ReachableStep], values: KnownValues, machine: Machine, root: Path
 ) -> Iterator[Obstacle]:
     for definition in (*job.services.values(), *filter(None, (job.container,))):
+        if (image := values.render(definition.image).strip()) != to_text({}):  # an expression can yield a mapping
+            yield from _inspect_image(image.removeprefix(IMAGE_PREFIX))
         options = values.render(definition.options)
         ports = (*map(values.render, definition.ports), *list_publish_options(options))
         yield from find_unavailable_ports(ports, machine)
@@ -213,3 +217,10 @@ def _inspect_on_machine(
     inspector = StepInspector(machine, root, in_container=in_container)
     for step in steps:
         yield from inspector.inspect(step)
+        if isinstance(action := read_reference(step.definition.uses or ""), ImageAction) and not step.may_fail:
+            yield from _inspect_image(action.image, step.is_conditional)
+
+
+def _inspect_image(image: str, is_conditional: bool = False) -> Iterator[Obstacle]:
+    if image and UNKNOWN not in image and not is_valid_image_name(image):
+        yield Obstacle("service", f"the image name '{image}' is invalid", IMAGE_NAME_HINT, is_conditional)

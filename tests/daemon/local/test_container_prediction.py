@@ -39,6 +39,21 @@ def test_reports_a_service_that_is_not_in_the_engine_of_the_steps(predict: Predi
     assert predict(run("docker exec other true"), job, _restricted_engine=object(), **facts) == []
 
 
+@pytest.mark.parametrize(
+    ("job", "steps", "is_invalid"),
+    [
+        ("container: example.org/Acme/app", run("true"), True),
+        ("services: {db: {image: 'db:'}}", run("true"), True),
+        ("", "- uses: docker://Acme/app", True),
+        ("container: docker://Example.org:5000/acme/app:RC1", run("true"), False),
+        ("container: app:${{ github.sha }}", run("true"), False),
+        ("""container: ${{ fromJSON('{"image":"app"}') }}""", run("true"), False),
+    ],
+)
+def test_reports_an_invalid_image_name(predict: Predict, job: str, steps: str, is_invalid: bool) -> None:
+    assert any("image name" in problem for problem in predict(steps, job, job_engine_remedy="")) == is_invalid
+
+
 def test_reports_a_broken_podman_for_steps(predict: Predict) -> None:
     assert predict(run("docker run app"), job_engine_remedy="", podman_version=()) == ["Podman fails on this machine?"]
 

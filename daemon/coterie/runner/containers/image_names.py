@@ -10,6 +10,14 @@ CACHE_KEY_PREFIX: Final = "${_key_"
 _OFFICIAL: Final = f"{HUB}/library/"
 _LOOPBACK: Final = re.compile(r"(localhost|127(\.(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)){3})(:\d+)?/", re.ASCII)
 _IMAGE_ID: Final = re.compile(r"(sha256:)?[0-9a-f]{12,64}")
+_REFERENCE: Final = r"([\w.-]+(:\d+)?/)?\w[\w.-]*(/\w[\w.-]*)*(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?"
+IMAGE_NAME_HINT: Final = "use [REGISTRY/]NAME[:TAG], with NAME in lower case"
+
+
+def is_valid_image_name(image: str) -> bool:
+    """Return whether engines accept a name, and do not read it as an option or a file."""
+    path = qualify_image_name(image).partition("/")[2].partition(":")[0]
+    return bool(re.fullmatch(_REFERENCE, image, re.ASCII)) and not image.startswith("-") and path == path.lower()
 
 
 def qualify_image_name(image: str) -> str:

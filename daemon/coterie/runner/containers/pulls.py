@@ -1,7 +1,6 @@
 """Finds images in an engine, and pulls them with the logins that the job may use."""
 
 import json
-import re
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -11,7 +10,13 @@ from typing import Final
 import trio
 
 from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed, find_error_line
-from coterie.runner.containers.image_names import has_loopback_registry, list_exact_names, qualify_image_name
+from coterie.runner.containers.image_names import (
+    IMAGE_NAME_HINT,
+    has_loopback_registry,
+    is_valid_image_name,
+    list_exact_names,
+    qualify_image_name,
+)
 from coterie.runner.containers.job_engine import JobEngine
 from coterie.runner.containers.logins import LOGINS_HINT, encode_login, replace_logins, use_login
 from coterie.runner.containers.spec import ContainerSpec
@@ -19,9 +24,6 @@ from coterie.runner.job_helpers.retries import RETRY_DELAYS_S, is_temporary_fail
 from coterie.runner.steps.step_use import JobStepFailed
 
 _ERROR_LINES_MAX: Final = 10
-_REFERENCE: Final = re.compile(
-    r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
-)
 """Matches a valid image reference. It excludes options and local files, which Podman would otherwise accept."""
 
 
@@ -97,8 +99,8 @@ class ImagePuller:
 
 def validate_image_name(image: str) -> str:
     """Return `image` unchanged. Raise JobStepFailed if it is not a valid image name."""
-    if not _REFERENCE.fullmatch(image) or image.startswith("-"):
-        raise JobStepFailed(f"invalid container image name '{image}'")
+    if not is_valid_image_name(image):
+        raise JobStepFailed(f"invalid container image name '{image}': {IMAGE_NAME_HINT}")
     return image
 
 
