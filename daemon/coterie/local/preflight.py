@@ -125,8 +125,9 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
     yield from _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
-    permissions = _get_permissions(job)
-    if steps and names_identity(permissions):
+    permissions, logins = _get_permissions(job), list(filter(_needs_identity, reachable))
+    may_have_identity = permissions.get("id-token") == "write"
+    if (steps and names_identity(permissions)) or (logins and may_have_identity):
         if needs_forge_identity(steps):
             problem = "trusted publishing and attestations do not accept Coterie's OpenID Connect tokens"
             yield Obstacle("token", problem, "give the job a secret for that service, or keep it on the forge")
@@ -134,8 +135,8 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             # Without a known use, even in the steps that will be skipped, the permission may be for any step.
             problem = "OpenID Connect tokens (id-token: write) are not available"
             yield Obstacle("token", problem, capabilities.identity_fix, is_conditional=not _uses_identity(steps))
-    for login in filter(_needs_identity, reachable):
-        if permissions.get("id-token") != "write":
+    for login in logins:
+        if not may_have_identity:
             problem = "a login needs an OpenID Connect token, which the job may not request"
             yield Obstacle("token", problem, "add `id-token: write` to its `permissions`", login.is_conditional)
     if capabilities.token_fix and (_uses_token(job, steps) or any(map(_needs_default_token, reachable))):

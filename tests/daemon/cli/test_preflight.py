@@ -173,7 +173,7 @@ def test_doctor_reports_an_engine_that_responds_but_starts_nothing(
 
 @pytest.mark.parametrize(
     ("permissions", "expected"),
-    [("{id-token: write}", "are not available"), ("{}", "may not request")],
+    [("{id-token: write}", "are not available"), ("write-all", "are not available"), ("{}", "may not request")],
 )
 def test_dry_run_applies_the_permissions_of_a_caller(
     workflow: Path, capsys: pytest.CaptureFixture[str], permissions: str, expected: str

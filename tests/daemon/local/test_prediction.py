@@ -126,7 +126,8 @@ def test_reports_a_login_without_the_permission(predict: Predict, action: str, w
     step = f"- uses: {action}@v3\n  with: {{%s}}"
     assert predict(step % with_token) == [problem]
     assert predict(step % with_key) == []
-    assert predict(step % with_token, on="[push, workflow_call]") == []  # the caller may grant it
+    unavailable = "OpenID Connect tokens (id-token: write) are not available"
+    assert predict(step % with_token, on="[push, workflow_call]") == [unavailable]  # the caller may grant it
     for permissions in ("write-all", "{id-token: write}"):
         assert problem not in predict(step % with_token, f"permissions: {permissions}")
 
