@@ -69,7 +69,7 @@ def oidc(
     elif enable or rotate or disable:
         print_message("next: coterie oidc --export DIR, and update every verifier")
     if disable:
-        print_message("until they are updated, verifiers accept this machine's keys, which its backups still contain")
+        print_message("if this machine was a signer, verifiers accept its keys until updated, and backups contain them")
 
 
 def _export(files: Mapping[str, str], directory: Path) -> None:
