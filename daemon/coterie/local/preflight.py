@@ -9,6 +9,7 @@ from typing import Final
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, list_unserved
 from coterie.formats.humanize import format_names
 from coterie.local.prediction.engine_limits import find_container_limits
+from coterie.local.prediction.invalid_images import inspect_action_images, inspect_image
 from coterie.local.prediction.job_steps import ReachableStep, build_known_values, list_steps
 from coterie.local.prediction.known_values import UNKNOWN, KnownValues
 from coterie.local.prediction.machine import Machine
@@ -17,9 +18,8 @@ from coterie.local.prediction.published_ports import find_unavailable_ports, lis
 from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.containers.engines import INSTALL_HINT
-from coterie.runner.containers.image_names import IMAGE_NAME_HINT, is_valid_image_name
 from coterie_protocols.names import CONTAINERS_LABEL
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX, ImageAction, RepositoryAction, read_reference
+from coterie_protocols.workflow.action_reference import IMAGE_PREFIX, RepositoryAction, read_reference
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
@@ -206,7 +206,7 @@ def _inspect_on_machine(
 ) -> Iterator[Obstacle]:
     for definition in (*job.services.values(), *filter(None, (job.container,))):
         if (image := values.render(definition.image).strip()) != to_text({}):  # an expression can yield a mapping
-            yield from _inspect_image(image.removeprefix(IMAGE_PREFIX))
+            yield from inspect_image(image.removeprefix(IMAGE_PREFIX))
         options = values.render(definition.options)
         ports = (*map(values.render, definition.ports), *list_publish_options(options))
         yield from find_unavailable_ports(ports, machine)
@@ -218,10 +218,4 @@ def _inspect_on_machine(
     inspector = StepInspector(machine, root, in_container=in_container)
     for step in steps:
         yield from inspector.inspect(step)
-        if isinstance(action := read_reference(step.definition.uses or ""), ImageAction) and not step.may_fail:
-            yield from _inspect_image(action.image, step.is_conditional)
-
-
-def _inspect_image(image: str, is_conditional: bool = False) -> Iterator[Obstacle]:
-    if image and UNKNOWN not in image and not is_valid_image_name(image):
-        yield Obstacle("service", f"the image name '{image}' is invalid", IMAGE_NAME_HINT, is_conditional)
+        yield from inspect_action_images(step)

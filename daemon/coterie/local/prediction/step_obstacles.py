@@ -9,6 +9,7 @@ from typing import Final
 
 from coterie.local.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
 from coterie.local.prediction.engine_limits import find_engine_limits, needs_buildkit
+from coterie.local.prediction.invalid_images import inspect_command_images
 from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
@@ -123,6 +124,8 @@ class StepInspector:
         if call.program in ("docker", "podman", "docker-compose"):
             yield from self._inspect_engine_client(call)
             yield from self._inspect_client_settings(call, step)
+            if call.program == "docker":  # Podman also accepts transports, such as `dir:PATH`
+                yield from inspect_command_images(call.arguments, step)
         elif not self._in_container:
             yield from self._inspect_program(call.program, is_shell=step.shell.split()[:1] == [call.program])
             yield from self._inspect_service(call)

@@ -24,7 +24,6 @@ from coterie.runner.job_helpers.retries import RETRY_DELAYS_S, is_temporary_fail
 from coterie.runner.steps.step_use import JobStepFailed
 
 _ERROR_LINES_MAX: Final = 10
-"""Matches a valid image reference. It excludes options and local files, which Podman would otherwise accept."""
 
 
 @dataclass(frozen=True, slots=True)
