@@ -144,6 +144,9 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
     url = config.get("remote.origin.url", "") if os.path.exists(os.path.join(root, ".git")) else ""
     paths = list_repository_names(root, url)
     names = build_repository_facts(paths) | build_host_facts(url)
+    api_url = os.environ.get("GITHUB_API_URL", "").rstrip("/")
+    if names.server_url and api_url == f"{names.server_url}/api/v1":  # detecting Gitea would delay every run
+        names |= RunMetadata(api_url=api_url)
     if not results["commit"]:
         return names.drop_empty()
     sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
