@@ -23,7 +23,7 @@ _OLD_IMAGES: Final = ("--filter", f"label={ACTION_LABEL}", "--filter", "until=24
 _PREFIX: Final = "coterie-"
 
 
-INSTALL_HINT: Final = "install podman or docker, and set `container_engine` to auto"
+INSTALL_HINT: Final = "install or repair podman or docker, and set `container_engine` to auto"
 
 
 class EngineProvider:
