@@ -80,7 +80,10 @@ def create_fetch_handler(
                 if not (blobs.has(request.blob) if is_resumed else await blobs.verify(request.blob)):
                     raise BadMessage("blob not found")
                 ranges = [(request.offset, request.length or maxsize)]
-                async with aclosing(_read_ranges(blobs, request.blob, ranges, progress)) as chunks:
+                is_probe = is_resumed and request.length is not None
+                async with aclosing(
+                    _read_ranges(blobs, request.blob, ranges, None if is_probe else progress)
+                ) as chunks:
                     yield chunks
             case RangesRequest():
                 async with aclosing(_read_ranges(blobs, request.blob, request.ranges, progress)) as chunks:
@@ -161,7 +164,7 @@ async def _read_chunk_list(source_chunks: SourceChunks | None, cid: Cid) -> Asyn
 
 
 async def _read_ranges(
-    blobs: Blobs, cid: Cid, ranges: Iterable[tuple[int, int]], progress: UploadProgress
+    blobs: Blobs, cid: Cid, ranges: Iterable[tuple[int, int]], progress: UploadProgress | None
 ) -> AsyncGenerator[bytes]:
     """Yield ranges of a local blob, each given as an offset and a maximum length."""
 
@@ -176,7 +179,8 @@ async def _read_ranges(
             for start in range(position, end, CHUNK_BYTES):
                 chunk = await trio.to_thread.run_sync(read, start, min(CHUNK_BYTES, end - start))
                 yield chunk
-                progress.record(cid, start + len(chunk))
+                if progress is not None:
+                    progress.record(cid, start + len(chunk))
 
 
 async def read_blob(blobs: Blobs, cid: Cid, offset: int) -> AsyncGenerator[bytes]:

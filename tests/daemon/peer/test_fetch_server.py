@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.peer.fetch_server import CHUNK_BYTES, create_fetch_handler, read_blob
+from coterie.peer.fetch_server import CHUNK_BYTES, UploadProgress, create_fetch_handler, read_blob
 from coterie.ports.network import Serve
 from coterie.runner.output.logs import FileLogs
 from coterie.store.blobs import BlobStore, FileBlobs
@@ -48,6 +48,14 @@ async def test_serves_a_complete_blob(serve: Serve, blobs: FileBlobs) -> None:
     data = bytes(range(256)) * 2048
     assert len(data) > CHUNK_BYTES
     assert await fetch(serve, encode_request(BlobRequest(blobs.put(data)))) == data
+
+
+async def test_probe_is_not_upload_progress(blobs: FileBlobs, logs: FileLogs) -> None:
+    cid, uploads = blobs.put(bytes(1000)), UploadProgress()
+    serve = create_fetch_handler(blobs, logs, uploads=uploads)
+    for request, position in (((0, 100), 100), ((990, 10), 100), ((100, None), 1000)):
+        await fetch(serve, encode_request(BlobRequest(cid, *request)))
+        assert uploads.get(cid, 0) == position
 
 
 async def test_rejects_a_missing_blob(serve: Serve) -> None:
