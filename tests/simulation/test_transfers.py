@@ -231,3 +231,16 @@ def test_job_does_not_wait_for_a_backup_that_is_slower_than_the_producer(
     assert 1 <= swarm.medium.served_bytes["laptop", "a"] / len(TREE) < 1.1
     [switched_at] = (at for at, peer in started_at if peer == swarm.machines["laptop"].peer_id)
     assert switched_at - START_S < lost_s
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [Crash("founder", START_S + 4, 1000.0), Pause("founder", START_S + 4, 1000.0), Slow("founder", 0.2, 0.0, inf)],
+    ids=["killed", "frozen", "distant"],
+)
+def test_jobs_share_one_download_without_a_nearby_backup(passes_files: None, fault: Fault) -> None:
+    servers = (Member(name, labels=SERVER, slots=1) for name in "abc")
+    members = [Member("founder", slots=0), Member("laptop", labels=frozenset({"far"})), *servers]
+    swarm = simulate_pipeline(members, "laptop", {"build": "far"}, ("server",), [fault])
+    assert all(count_copies(swarm, receiver=name) >= 1 for name in "abc")
+    assert sum(swarm.medium.served_bytes["laptop", name] for name in "abc") < 1.3 * len(TREE)

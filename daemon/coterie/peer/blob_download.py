@@ -47,6 +47,14 @@ class _Segment(NamedTuple):
     stored: list[StoredChunk]
 
 
+class _Redirected(Exception):
+    """Ends the response of a slow sender, so that the download continues with `peer`."""
+
+    def __init__(self, peer: PeerId) -> None:
+        super().__init__(peer)
+        self.peer = peer
+
+
 class BlobDownload:
     """Produces the bytes of a blob from `position` on. The caller must verify them against the CID.
 
@@ -71,6 +79,8 @@ class BlobDownload:
         self._on_speed = on_speed
         self._sample_start = 0.0, 0, position
         """The time, the received bytes and the position."""
+        self._next_peer: PeerId | None = None
+        self._read_scope = trio.CancelScope()
         self.peer: PeerId | None = None
         """The peer that is being asked."""
         self.cid = cid
@@ -91,6 +101,12 @@ class BlobDownload:
         if self._source_chunks is not None:
             self._segments = self._plans[peer] = await self._plan(peer, self._source_chunks)
 
+    def redirect(self, sender: PeerId, peer: PeerId) -> None:
+        """Continue with `peer` if `sender` is still being asked. If `peer` fails, `sender` is asked again."""
+        if self.peer == sender:
+            self._next_peer = peer
+            self._read_scope.cancel()
+
     async def stream(self, peers: Iterable[PeerId], search_deadline: float = inf) -> AsyncGenerator[bytes]:
         """Yield the bytes, trying the peers in order. Raise Unreachable if none completes the transfer.
 
@@ -103,14 +119,16 @@ class BlobDownload:
             peer, retries = queue.popleft()
             if retries:
                 await trio.sleep(RESUME_DELAYS_S[retries - 1])
-            received_bytes = self._received_bytes
+            received_bytes, self._next_peer = self._received_bytes, None
             self.peer, self._sample_start = peer, (trio.current_time(), received_bytes, self.position)
             try:
                 async with aclosing(self._read_from(peer)) as chunks:
-                    async for chunk in chunks:
+                    while (chunk := await self._read_unless_redirected(chunks)) is not None:
                         self.position += len(chunk)
                         self._measure_speed(peer)
                         yield chunk
+            except _Redirected as redirection:
+                queue.extendleft(((peer, 0), (redirection.peer, 0)))
             except Unreachable as error:
                 log.debug("blob not fetched", blob=self.cid, peer=peer, position=self.position, reason=str(error))
                 failure = error
@@ -122,6 +140,12 @@ class BlobDownload:
                 self.senders.add(peer)
                 return
         raise failure
+
+    async def _read_unless_redirected(self, chunks: AsyncIterator[bytes]) -> bytes | None:
+        while self._next_peer is None:
+            with trio.CancelScope() as self._read_scope:
+                return await anext(chunks, None)
+        raise _Redirected(self._next_peer)
 
     def _measure_speed(self, peer: PeerId) -> None:
         """Report the speed of each sample, unless most of its bytes were copied from stored trees."""

@@ -10,11 +10,13 @@ import trio
 
 from coterie.peer.blob_download import ActiveFetch, BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
+from coterie.peer.faster_holder import seek_faster_holder
 from coterie.peer.inline_plans import expand_plan_untrusted
 from coterie.peer.link_speeds import LinkSpeeds
 from coterie.peer.nearby_copy import UPSTREAM_WAIT_S_MAX, NearbyCopy, Upstream, wait_until_stored
 from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
+from coterie.system.exception_groups import unwrap_single
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
@@ -232,7 +234,7 @@ class BlobFetcher:
             return None
         source, missing_bytes, connected = upstream.source, upstream.missing_bytes, self._network.connected()
         peers = [peer for peer in upstream.peers if peer in connected]
-        nearby = self._speeds.find_nearer(peers, source)
+        nearby = sorted(self._speeds.find_nearer(peers, source), key=peers.index)  # each awaits the earlier ones
         # Every candidate downloads a source tree, so sharing it also pays on a local network.
         if missing_bytes is None and (nearby := nearby or list(filter(self._speeds.is_local, peers))):
             await download.prepare(source)
@@ -317,7 +319,15 @@ class BlobFetcher:
 
     async def _receive(self, download: BlobDownload, peers: Sequence[PeerId], member: PeerId | None) -> None:
         self._fetching[download.cid].download = download
-        await self._store(download.cid, download.stream(peers), download.position, member)
+        try:
+            async with trio.open_nursery() as nursery:
+                if len(peers) > 1:
+                    nursery.start_soon(seek_faster_holder, self._network, self._speeds, download, peers)
+                await self._store(download.cid, download.stream(peers), download.position, member)
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            error = unwrap_single(group)
+            raise error from error.__cause__
 
     async def _store(self, cid: Cid, chunks: AsyncGenerator[bytes], offset: int, member: PeerId | None) -> None:
         self.quotas.charge_partial(self._blobs, cid, None)  # the reservation covers the file during the download

@@ -43,6 +43,10 @@ class LinkSpeeds:
         """Return the expected speed in bytes per second."""
         return self._get_measured(peer) or self._assume(peer)
 
+    def estimate_best(self, peer: PeerId) -> float:
+        """Return the speed that a peer may have. A slow measurement may come from congestion that has ended."""
+        return max(self.estimate(peer), self._assume(peer))
+
     def find_nearer(self, peers: Iterable[PeerId], than: PeerId) -> list[PeerId]:
         """Return the peers that are much faster than `than`, fastest first."""
         speed_min = NEARER_FACTOR * self.estimate(than)

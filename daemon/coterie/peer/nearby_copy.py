@@ -6,11 +6,14 @@ case, a second download would slow both. Only a probe of the source can tell the
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 import structlog
 import trio
 
+from coterie.peer.blob_download import RESUME_DELAYS_S
+from coterie.peer.faster_holder import UNSEEN_BYTES
 from coterie.peer.fetch_server import CHUNK_BYTES, PROGRESS_INTERVAL_S
 from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds
 from coterie.ports.network import Network, Unreachable
@@ -24,6 +27,12 @@ SILENCE_S_MAX: Final = 3.0
 """How long a nearby member may go without reporting its progress."""
 REPORTS_MAX: Final = 20
 """How many recent reports determine a member's speed."""
+LATEST_REPORTS: Final = 8
+"""How many determine it after a slowdown."""
+SLOWDOWN_FACTOR: Final = 4.0
+"""The speed of a download varies less than this while its links stay the same."""
+LATENCY_S_MAX: Final = 2.0
+"""A source that takes longer to send one byte has stalled."""
 PROBE_DIVISORS: Final = (256, 64, 16)
 """The blob's size divided by that of each probe. A larger one is sent only if latency has dominated the last."""
 
@@ -52,8 +61,42 @@ async def wait_until_stored(
     return True
 
 
+@dataclass(slots=True)
+class _Neighbor:
+    """An awaited member. Each report is a time and the bytes that it lacked."""
+
+    patience: trio.CancelScope = field(default_factory=lambda: trio.move_on_after(SILENCE_S_MAX))
+    comparison: trio.CancelScope = field(default_factory=trio.CancelScope)
+    reports: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=REPORTS_MAX))
+    peak_bytes_per_s: float = 0.0
+
+    def record(self, missing_bytes: int) -> None:
+        # Verifying a complete blob takes time, during which only the connection sends keepalives.
+        self.patience.relative_deadline = SILENCE_S_MAX if missing_bytes else UPSTREAM_WAIT_S_MAX
+        if self.reports and missing_bytes > self.reports[-1][1]:  # it has stopped waiting, and started its own download
+            self.reports.clear()
+        self.reports.append((trio.current_time(), missing_bytes))
+        self.peak_bytes_per_s = max(self.peak_bytes_per_s, self._measure_speed(LATEST_REPORTS, 0))
+
+    def estimate_remaining_s(self) -> float:
+        """Return the least time that the member needs. Slow start or a lost packet may be holding back a chunk."""
+        if len(self.reports) <= 1:
+            return 0.0
+        count, unseen_bytes = (LATEST_REPORTS, UNSEEN_BYTES) if self.has_slowed() else (REPORTS_MAX, CHUNK_BYTES)
+        return self.reports[-1][1] / self._measure_speed(count, unseen_bytes)
+
+    def has_slowed(self) -> bool:
+        if len(self.reports) < LATEST_REPORTS:
+            return False
+        return SLOWDOWN_FACTOR * self._measure_speed(LATEST_REPORTS, UNSEEN_BYTES) < self.peak_bytes_per_s
+
+    def _measure_speed(self, count: int, unseen_bytes: int) -> float:
+        (first_at, first_bytes), (last_at, last_bytes) = self.reports[-min(count, len(self.reports))], self.reports[-1]
+        return (first_bytes - last_bytes + unseen_bytes) / max(last_at - first_at, PROGRESS_INTERVAL_S)
+
+
 class NearbyCopy:
-    """One wait. `on_report` receives the number of bytes that the awaited member still lacks."""
+    """One wait. `on_report` receives the number of bytes that the first awaited member still lacks."""
 
     def __init__(
         self, network: Network, speeds: LinkSpeeds, cid: Cid, upstream: Upstream, on_report: Callable[[int], None]
@@ -63,68 +106,74 @@ class NearbyCopy:
         self._cid = cid
         self._upstream = upstream
         self._on_report = on_report
-        self._reports = deque[tuple[float, int]](maxlen=REPORTS_MAX)
-        """The time and the missing bytes."""
+        self._awaited = {peer: _Neighbor() for peer in upstream.peers}
+        self._ranks: dict[PeerId, int] = {}
+        self._is_source_stalled = False
 
     async def wait(self, peers: Iterable[PeerId]) -> list[PeerId]:
-        """Wait, and return `peers` with the member that now has the blob first, and slow or silent ones last."""
-        ranks: dict[PeerId, int] = {}
+        """Wait, and return `peers` with the member that now has the blob first, and slow or silent ones last.
+
+        Any member's copy ends the wait. They are given up in order, because the next one may take over the download.
+        """
         with trio.move_on_after(UPSTREAM_WAIT_S_MAX):
-            for peer in self._upstream.peers:
-                ranks[peer] = 1
-                with trio.move_on_after(SILENCE_S_MAX) as patience:
-                    if await self._follow(peer, patience):
-                        ranks[peer] = -1
-                        break
-                    del ranks[peer]
-        return sorted(peers, key=lambda peer: ranks.get(peer, 0))
+            async with trio.open_nursery() as nursery:
+                for peer in self._awaited:
+                    nursery.start_soon(self._follow, peer, nursery.cancel_scope)
+                if size_bytes := self._upstream.missing_bytes:
+                    for neighbor in list(self._awaited.values()):
+                        with neighbor.comparison:
+                            await self._wait_until_source_is_faster(neighbor, size_bytes)
+                            neighbor.patience.cancel()
+        return sorted(peers, key=lambda peer: self._ranks.get(peer, 0))
 
-    async def _follow(self, peer: PeerId, patience: trio.CancelScope) -> bool:
+    async def _follow(self, peer: PeerId, wait: trio.CancelScope) -> None:
         def record(missing_bytes: int) -> None:
-            # Verifying a complete blob takes time, during which only the connection sends keepalives.
-            patience.relative_deadline = SILENCE_S_MAX if missing_bytes else UPSTREAM_WAIT_S_MAX
-            self._reports.append((trio.current_time(), missing_bytes))
-            self._on_report(missing_bytes)
+            neighbor.record(missing_bytes)
+            if peer == next(iter(self._awaited)):
+                self._on_report(missing_bytes)
 
-        self._reports.clear()
-        size_bytes = self._upstream.missing_bytes or 0
-        async with trio.open_nursery() as nursery:
-            if size_bytes:
-                nursery.start_soon(self._cancel_if_source_is_faster, patience, size_bytes)
-            is_stored = await wait_until_stored(self._network, peer, AwaitRequest(self._cid, size_bytes), record)
-            nursery.cancel_scope.cancel()
-        return is_stored
+        neighbor, request = self._awaited[peer], AwaitRequest(self._cid, self._upstream.missing_bytes or 0)
+        with neighbor.patience:
+            if await wait_until_stored(self._network, peer, request, record):
+                self._ranks[peer] = -1
+                wait.cancel()
+        if neighbor.patience.cancelled_caught:
+            self._ranks[peer] = 1
+        self._awaited.pop(peer).comparison.cancel()
 
-    async def _cancel_if_source_is_faster(self, patience: trio.CancelScope, size_bytes: int) -> None:
+    async def _wait_until_source_is_faster(self, neighbor: _Neighbor, size_bytes: int) -> None:
         """Compare at doubling intervals, because a link can change and one measurement can be disturbed."""
-        started_at, expected_s = trio.current_time(), size_bytes / self._speeds.estimate(self._upstream.source)
+        expected_s, pause_s = size_bytes / self._speeds.estimate_best(self._upstream.source), SILENCE_S_MAX
+        neighbor.reports.clear()  # so far, it may have repeated the reports of an earlier member
         await trio.sleep(expected_s / NEARER_FACTOR)  # the source verifies a blob before the member makes progress
         while True:
-            if self._estimate_remaining_s() <= NEARER_FACTOR * expected_s:
+            if neighbor.estimate_remaining_s() <= NEARER_FACTOR * expected_s:
                 await trio.sleep(PROGRESS_INTERVAL_S)
                 continue
             try:
-                if await self._is_source_faster(size_bytes):
-                    patience.cancel()
+                if await self._is_source_faster(neighbor, size_bytes):
+                    return
             except Unreachable as error:
                 log.debug("speed not measured", blob=self._cid, peer=self._upstream.source, reason=str(error))
-            await trio.sleep(trio.current_time() - started_at)
+            await trio.sleep(pause_s)
+            pause_s *= 2
 
-    def _estimate_remaining_s(self) -> float:
-        """Return the least time that the member needs at its recent speed. It may be about to complete a chunk."""
-        if not self._reports:
-            return 0.0
-        (first_at, first_bytes), (last_at, last_bytes) = self._reports[0], self._reports[-1]
-        return (last_at - first_at) * last_bytes / (max(0, first_bytes - last_bytes) + CHUNK_BYTES)
-
-    async def _is_source_faster(self, size_bytes: int) -> bool:
+    async def _is_source_faster(self, neighbor: _Neighbor, size_bytes: int) -> bool:
+        was_stalled, self._is_source_stalled = self._is_source_stalled, True
         latency_s = await self._time_probe(size_bytes, 1)
+        self._is_source_stalled = False
+        if was_stalled or latency_s > LATENCY_S_MAX:  # that has stalled the member too, which needs time to resume
+            await trio.sleep(RESUME_DELAYS_S[-1])
+            neighbor.reports.clear()
+            return False
         for divisor in PROBE_DIVISORS:
             probe_s = await self._time_probe(size_bytes, size_bytes // divisor)
-            remaining_s = self._estimate_remaining_s()
+            remaining_s = neighbor.estimate_remaining_s()
             if divisor * probe_s < remaining_s:
                 return True
-            if NEARER_FACTOR * divisor * (probe_s - latency_s) >= remaining_s:
+            # Jitter and slow start distort a small probe. A source that was fast a moment ago is worth a larger one.
+            overhead_s = 2 * latency_s if neighbor.has_slowed() else latency_s
+            if NEARER_FACTOR * divisor * (probe_s - overhead_s) >= remaining_s:
                 break
         return False
 

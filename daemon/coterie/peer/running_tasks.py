@@ -186,8 +186,8 @@ class RunningTasks:
         async def fetch(blob: Cid, is_required: bool) -> None:
             upstream = None
             if replication := self.replica.capacity.find_replication(task.run, blob):
-                size_bytes, producer, holder = replication
-                upstream = Upstream(producer, (holder,), size_bytes)
+                size_bytes, producer, peers = replication
+                upstream = Upstream(producer, peers, size_bytes)
             await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account, upstream)
 
         return BlobArtifactStore(

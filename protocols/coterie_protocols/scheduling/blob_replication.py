@@ -48,8 +48,8 @@ def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId]
     return runners, [peer for peer in ranking if peer not in runners]
 
 
-def find_replica_holder(candidates: Candidates, result: Header, submitter: PeerId, *, is_cache: bool) -> PeerId | None:
-    """Return the member that replicates a blob of a result.
+def rank_replica_holders(candidates: Candidates, result: Header, submitter: PeerId, *, is_cache: bool) -> list[PeerId]:
+    """Return the online members that could replicate a blob of a result. The first one does.
 
     The run's submitter replicates the log, steps and artifacts. If the submitter is offline or produced these blobs
     itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
@@ -57,10 +57,9 @@ def find_replica_holder(candidates: Candidates, result: Header, submitter: PeerI
     authority = candidates.state.authority
     online = {peer for peer in authority.members if peer == candidates.me or candidates.presence.is_alive(peer)}
     online.discard(result.author)
-    if submitter in online and not is_cache:
-        return submitter
-    workers = [peer for peer in online if authority.has_role(peer, "work")]
-    return next(iter(rank(hashlib.sha256(result.cid.encode()).digest(), workers)), None)
+    first = [submitter] if submitter in online and not is_cache else []
+    workers = [peer for peer in online if peer not in first and authority.has_role(peer, "work")]
+    return [*first, *rank(hashlib.sha256(result.cid.encode()).digest(), workers)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,8 +124,8 @@ class BlobReplication:
         if old:
             return get_referenced_blobs(op) if submitter == me else ()
         blobs, caches = get_referenced_blobs(op), tuple(cache.blob for cache in op.caches)
-        find_holder = partial(find_replica_holder, self.candidates, event.header, submitter)
+        rank_holders = partial(rank_replica_holders, self.candidates, event.header, submitter)
         return (
-            *(blobs if submitter == me or find_holder(is_cache=False) == me else ()),
-            *(caches if caches and find_holder(is_cache=True) == me else ()),
+            *(blobs if submitter == me or rank_holders(is_cache=False)[:1] == [me] else ()),
+            *(caches if caches and rank_holders(is_cache=True)[:1] == [me] else ()),
         )

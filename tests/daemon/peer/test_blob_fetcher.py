@@ -181,7 +181,7 @@ async def test_interrupted_transfer_resumes_at_its_offset(harness: Harness, auto
     harness.stores.interrupting = {FIRST}
     await harness.copies.require((CID,), (FIRST,))
     assert harness.files.blob(CID) == DATA
-    assert harness.network.fetches == [FIRST] * (len(DATA) // 4 + 2)  # the last response is empty
+    assert harness.network.fetches.count(FIRST) == len(DATA) // 4 + 2  # the last response is empty
 
 
 async def test_raises_try_later_when_no_peer_has_the_blob(harness: Harness) -> None:
