@@ -42,6 +42,8 @@ services: {app: {<<: *app}, db: {build: .}, tool: {profiles: [tools], build: {do
 services: {a: {build: {secrets: [key]}}, b: {links: ["a:other"]}, c: {links: [a, "b:b"]}, d: {init: true}}
 """,
     "ci/root.yml": "services: {a: {build: {privileged: true}}, b: {build: {privileged: false}}}",
+    "upper/compose.yml": "services: {a: {image: Acme/app}}",
+    "upper/Dockerfile": "FROM Acme/app",
     "act/run": "#!/bin/sh\ndocker ps",
 }
 Predict = Callable[..., list[str]]

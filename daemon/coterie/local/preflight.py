@@ -13,7 +13,7 @@ from coterie.local.prediction.invalid_images import inspect_action_images, inspe
 from coterie.local.prediction.job_steps import ReachableStep, build_known_values, list_steps
 from coterie.local.prediction.known_values import UNKNOWN, KnownValues
 from coterie.local.prediction.machine import Machine
-from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.prediction.obstacle import Conflict, Obstacle
 from coterie.local.prediction.published_ports import find_unavailable_ports, list_publish_options
 from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
@@ -72,7 +72,11 @@ def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities, roo
         for obstacle in _inspect_job(job, capabilities, root):
             names = affected.setdefault(replace(obstacle, is_conditional=False), {})
             names[job.name] = names.get(job.name, True) and obstacle.is_conditional
-    return [_add_job_names(obstacle, names) for obstacle, names in affected.items()]
+    return [
+        _add_job_names(obstacle, names)
+        for obstacle, names in affected.items()
+        if len(names) > 1 or not isinstance(obstacle, Conflict)
+    ]
 
 
 def _add_job_names(obstacle: Obstacle, conditional: dict[str, bool]) -> Obstacle:
@@ -141,6 +145,10 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             yield Obstacle("token", problem, "add `id-token: write` to its `permissions`", login.is_conditional)
     if capabilities.token_fix and (_uses_token(job, steps) or any(map(_needs_default_token, reachable))):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
+    git = job.submission.git
+    if job.has_event and git.server_url and not git.api_url and any(map(_calls_api, reachable)):
+        fix = "for Gitea or Forgejo, set GITHUB_SERVER_URL and GITHUB_API_URL (see docs/tokens.md)"
+        yield Obstacle("context", f"actions call {git.server_url} as GitHub Enterprise", fix, is_conditional=True)
     if _uses_check_run_id(job, steps):
         fix = "identify the job by github.run_id and github.job, or keep the workflow on the forge"
         yield Obstacle("context", "job.check_run_id is empty", fix)
@@ -166,8 +174,11 @@ def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
 
 def _needs_default_token(step: ReachableStep) -> bool:
     """Return whether a step fails without `github.token`, although the workflow does not mention it."""
-    reads_repository = step.action is not None and step.action.key == "docker/metadata-action"
-    return reads_repository and not step.may_fail and "github-token" not in step.inputs
+    return _calls_api(step) and "github-token" not in step.inputs
+
+
+def _calls_api(step: ReachableStep) -> bool:
+    return step.action is not None and step.action.key == "docker/metadata-action" and not step.may_fail
 
 
 def _uses_identity(steps: Iterable[Step]) -> bool:

@@ -1,12 +1,16 @@
 """Tests what the dry run predicts about containers, image builds and Compose."""
 
 import socket
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from coterie.local.prediction.machine import Machine
+from coterie.local.preflight import find_obstacles
 from coterie.runner.containers.engine import Engine
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.predictions import Predict, run
 
 
@@ -49,6 +53,11 @@ def test_reports_a_service_that_is_not_in_the_engine_of_the_steps(predict: Predi
         ("", run("docker build -t ghcr.io/Acme/app:$TAG ."), True),
         ("", run("docker buildx build --tag=app:feature/x:1 ."), True),
         ("", run("docker image push ghcr.io/Acme/app"), True),
+        ("", run("docker run --rm -e A --name=B Acme/app"), True),
+        ("", run("cd upper; docker compose up"), True),
+        ("", run("docker build upper"), True),
+        ("", run("docker run --cap-add SYS_ADMIN app; docker run $OPTIONS A app; docker run -e 'A B' app C"), False),
+        ("", run("docker run -v $(pwd):/A -u `id -u`:`id -g` -e A=${{ github.sha }} -e B=$(cat A B) app"), False),
         ("", run("docker tag app app:feature/x"), True),
         ("", "- {uses: docker/build-push-action@v6, with: {tags: 'app,ghcr.io/Acme/app'}}", True),
         ("", "- {uses: docker/build-push-action@v6, with: {tags: 'a:V1, ${{ steps.a.outputs.b }}'}}", False),
@@ -62,6 +71,27 @@ def test_reports_a_service_that_is_not_in_the_engine_of_the_steps(predict: Predi
 )
 def test_reports_an_invalid_image_name(predict: Predict, job: str, steps: str, is_invalid: bool) -> None:
     assert any("image name" in problem for problem in predict(steps, job, job_engine_remedy="")) == is_invalid
+
+
+@pytest.mark.parametrize("api_url", ["", "https://git.example.org/api/v1"])
+def test_reports_that_the_kind_of_a_forge_is_assumed(predict: Predict, monkeypatch, api_url: str) -> None:
+    monkeypatch.setattr(
+        "support.predictions.RunMetadata", partial(RunMetadata, server_url="https://git.example.org", api_url=api_url)
+    )
+    assert len(predict("- uses: docker/metadata-action@v5")) == (not api_url)
+
+
+@pytest.mark.parametrize("shares_network", [False, True])
+def test_reports_a_port_that_several_jobs_publish(predict: Predict, monkeypatch, shares_network: bool) -> None:
+    def inspect_twice(jobs, *arguments):
+        return find_obstacles([*jobs, replace(jobs[0], name="other")], *arguments)
+
+    monkeypatch.setattr("coterie.local.prediction.published_ports._try_port", lambda port: None)
+    monkeypatch.setattr(Machine, "shares_network", shares_network)
+    check = partial(predict, run("true"), "services: {db: {image: db, ports: ['5432:5432']}}")
+    assert check() == []
+    monkeypatch.setattr("support.predictions.find_obstacles", inspect_twice)
+    assert len(check()) == shares_network
 
 
 def test_reports_a_broken_podman_for_steps(predict: Predict) -> None:

@@ -9,9 +9,11 @@ from typing import Final
 
 from coterie.local.prediction.compose_builds import ComposeService, list_compose_services, list_texts
 from coterie.local.prediction.dockerfile_limits import find_dockerfile_limits
+from coterie.local.prediction.invalid_images import inspect_image
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
+from coterie.runner.containers.images import list_base_images
 from coterie.runner.job_helpers.buildx.dockerfile import list_flags
 from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
@@ -174,6 +176,8 @@ def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obst
     if service.build and len(service.platforms) > 1:
         problem = "Compose cannot build for several platforms in the job's own engine"
         yield Obstacle("tool", problem, _BUILD_FIRST, service.may_skip_build)
+    if isinstance(image := service.settings.get("image"), str):
+        yield from inspect_image(image)
     if service.settings:
         yield from _inspect_platforms(service.platforms, machine, is_conditional=True)
     if service.settings.get("init") == "true" and not machine.has_container_init:
@@ -186,6 +190,8 @@ def _inspect_service(service: ComposeService, machine: Machine) -> Iterator[Obst
 def _inspect_dockerfile(dockerfile: str, platforms: Sequence[str], machine: Machine) -> Iterator[Obstacle]:
     content = dockerfile.encode(errors="replace")
     yield from find_dockerfile_limits(content, machine.podman_version)
+    for image in list_base_images(dockerfile):
+        yield from inspect_image(image.rstrip("\\"), is_conditional=True)  # the stage may be unused
     flags = list_flags(content)
     for name, pattern, version in _NEWER_FLAGS:
         if any(re.match(pattern, flag) for flag in flags) and () < machine.podman_version < version:

@@ -13,6 +13,10 @@ from coterie_protocols.workflow.action_reference import ImageAction, read_refere
 
 _PLACEHOLDER: Final = re.compile(r"[$`{%]|^[@_]$")
 """An unknown value, or text that the shell or `xargs` replaces."""
+_RUN_FLAG: Final = re.compile(r"-[ditP]+|--(?:detach|init|interactive|privileged|rm|tty)|--[\w-]+=.*")
+_RUN_VALUE_OPTION: Final = re.compile(
+    r"-[epuvw]|--(?:entrypoint|env|env-file|name|network|publish|user|volume|workdir)"
+)
 
 
 def inspect_image(image: str, is_conditional: bool = False) -> Iterator[Obstacle]:
@@ -40,15 +44,27 @@ def inspect_action_images(step: ReachableStep) -> Iterator[Obstacle]:
 
 
 def inspect_command_images(words: Sequence[str], step: ReachableStep) -> Iterator[Obstacle]:
-    """Check the arguments of `docker`. `run` is left out, because finding its image takes a list of all its options."""
-    match words[1:] if words and words[0] in ("buildx", "builder", "image") else words:
+    """Check the arguments of `docker`."""
+    match words[1:] if words and words[0] in ("buildx", "builder", "container", "image") else words:
         case ["build", *options]:
             images = [value for name, value in pairwise(options) if name in ("-t", "--tag")]
             images += [option.removeprefix("--tag=") for option in options if option.startswith("--tag=")]
         case ["pull" | "push" | "tag", *_, image] if not image.startswith("-"):
             images = [image]
+        case ["run" | "create", *arguments]:
+            images = [_find_run_image(iter(arguments))]
         case _:
             return
     for image in images:
         # A name from a Makefile may have variables that the caller overrides.
         yield from inspect_image(image, is_conditional=image not in step.script)
+
+
+def _find_run_image(arguments: Iterator[str]) -> str:
+    """Return the first operand, or "" if an unknown option precedes it, which may take a value."""
+    for word in arguments:
+        if _RUN_VALUE_OPTION.fullmatch(word):
+            next(arguments, "")
+        elif not _RUN_FLAG.fullmatch(word):
+            return "" if word.startswith("-") else word
+    return ""

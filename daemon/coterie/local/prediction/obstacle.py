@@ -14,3 +14,8 @@ class Obstacle:
     problem: str
     fix: str
     is_conditional: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Conflict(Obstacle):
+    """An obstacle that exists only if several jobs have it."""

@@ -9,7 +9,7 @@ from typing import Final
 from coterie.formats.hosts import PORT_MAX
 from coterie.local.prediction.compose_builds import list_compose_services, list_texts
 from coterie.local.prediction.machine import Machine
-from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.prediction.obstacle import Conflict, Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
 
 _FIXED_PORT: Final = re.compile(r"(?:127\.0\.0\.1:|0\.0\.0\.0:)?(\d{1,5}):\d+(?:/tcp)?", re.ASCII)
@@ -40,6 +40,8 @@ def find_unavailable_ports(mappings: Iterable[str], machine: Machine) -> Iterato
         elif error == errno.EACCES and machine.podman_version:
             problem = f"rootless Podman cannot publish port {port} on this machine"
             yield Obstacle("service", problem, _FIX, is_conditional=True)
+        elif port and machine.shares_network:
+            yield Conflict("service", f"concurrent jobs cannot all publish port {port}", _FIX, is_conditional=True)
 
 
 def _try_port(port: int) -> int | None:
