@@ -8,11 +8,10 @@ import structlog
 import trio
 
 from coterie.peer.blob_download import BlobDownload
-from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds
+from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds, time_probe
 from coterie.ports.network import Network, Unreachable
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import BlobRequest, encode_request
 
 INTERVAL_S_MIN: Final = 2.0
 INTERVAL_S_MAX: Final = 64.0
@@ -58,13 +57,9 @@ async def seek_faster_holder(
 
 async def _probe(network: Network, peer: PeerId, cid: Cid, length: int, timeout_s: float) -> bool | None:
     """Return whether `peer` sends `length` bytes of a blob in time, or None if it lacks the blob or is unreachable."""
-    request = BlobRequest(cid, 1, length)  # at offset 0, the peer would first verify the blob
     with trio.move_on_after(timeout_s):
         try:
-            async with network.fetch(peer, encode_request(request)) as chunks:
-                async for chunk in chunks:
-                    if (length := length - len(chunk)) < 0:  # an old peer ignores the length
-                        break
+            await time_probe(network, peer, cid, length)
         except Unreachable as error:
             log.debug("speed not measured", blob=cid, peer=peer, reason=str(error))
             return None

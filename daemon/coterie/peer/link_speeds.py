@@ -5,8 +5,11 @@ from typing import Final, NamedTuple
 
 import trio
 
+from coterie.ports.network import Network
 from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.sync.requests import BlobRequest, encode_request
 
 LOCAL_RTT_S_MAX: Final = 0.01
 LOCAL_BYTES_PER_S: Final = 64 * 1024**2
@@ -66,3 +69,13 @@ class LinkSpeeds:
             return None
         is_same_path = 1 / NEARER_FACTOR < self._assume(peer) / entry.assumed_bytes_per_s < NEARER_FACTOR
         return entry.bytes_per_s if is_same_path else None
+
+
+async def time_probe(network: Network, peer: PeerId, cid: Cid, length: int) -> float:
+    """Return the seconds that `peer` takes to send `length` bytes of a blob. Raise Unreachable on failure."""
+    request, started_at = BlobRequest(cid, 1, length), trio.current_time()  # at offset 0, it would verify the blob
+    async with network.fetch(peer, encode_request(request)) as chunks:
+        async for chunk in chunks:
+            if (length := length - len(chunk)) < 0:  # an old peer ignores the length
+                break
+    return trio.current_time() - started_at

@@ -15,11 +15,11 @@ import trio
 from coterie.peer.blob_download import RESUME_DELAYS_S
 from coterie.peer.faster_holder import UNSEEN_BYTES
 from coterie.peer.fetch_server import CHUNK_BYTES, PROGRESS_INTERVAL_S
-from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds
+from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds, time_probe
 from coterie.ports.network import Network, Unreachable
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import AwaitRequest, BlobRequest, decode_progress_untrusted, encode_request
+from coterie_protocols.sync.requests import AwaitRequest, decode_progress_untrusted, encode_request
 
 UPSTREAM_WAIT_S_MAX: Final = 600.0
 """How long to wait for other members to finish their downloads of a blob."""
@@ -160,14 +160,14 @@ class NearbyCopy:
 
     async def _is_source_faster(self, neighbor: _Neighbor, size_bytes: int) -> bool:
         was_stalled, self._is_source_stalled = self._is_source_stalled, True
-        latency_s = await self._time_probe(size_bytes, 1)
+        latency_s = await time_probe(self._network, self._upstream.source, self._cid, 1)
         self._is_source_stalled = False
         if was_stalled or latency_s > LATENCY_S_MAX:  # that has stalled the member too, which needs time to resume
             await trio.sleep(RESUME_DELAYS_S[-1])
             neighbor.reports.clear()
             return False
         for divisor in PROBE_DIVISORS:
-            probe_s = await self._time_probe(size_bytes, size_bytes // divisor)
+            probe_s = await time_probe(self._network, self._upstream.source, self._cid, size_bytes // divisor)
             remaining_s = neighbor.estimate_remaining_s()
             if divisor * probe_s < remaining_s:
                 return True
@@ -176,11 +176,3 @@ class NearbyCopy:
             if NEARER_FACTOR * divisor * (probe_s - overhead_s) >= remaining_s:
                 break
         return False
-
-    async def _time_probe(self, size_bytes: int, length: int) -> float:
-        # At offset 0, the source would first verify the blob. An old peer ignores the length, and sends all the rest.
-        request, started_at = BlobRequest(self._cid, size_bytes - length, length), trio.current_time()
-        async with self._network.fetch(self._upstream.source, encode_request(request)) as chunks:
-            async for _ in chunks:
-                pass
-        return trio.current_time() - started_at
