@@ -118,7 +118,7 @@ class StoredImages:
         try:
             async with cancel_between_layers(store):
                 yield replace(engine, env={**engine.build_environment(), "TMPDIR": str(temporary_dir)})
-        except BaseException:
+        except BaseException:  # a cancellation can leave an incomplete layer too
             with trio.CancelScope(shield=True):  # the running engines of other jobs read this store
                 await store.repair(self.job.client.engine.program, self.job.write)
             raise
