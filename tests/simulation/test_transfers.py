@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import product
 from math import inf
 
 import pytest
@@ -11,6 +12,7 @@ import trio
 from coterie.peer.blob_download import BlobDownload
 from coterie_protocols.clock.ops import Artifact, Cache, TaskSpec
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
+from coterie_protocols.scheduling.blob_replication import BlobReplication
 from simulation.faults import Crash, Fault, Pause, Slow
 from simulation.memory_files import MemoryFiles
 from simulation.runner import FakeRunner, Work
@@ -18,6 +20,7 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
 START_S = 20.0
+LATER_S = 70.0
 TREE = bytes(4 * 1024**2)
 COPY_S = 20.0
 """The time for one copy of the tree over a slow link."""
@@ -244,3 +247,84 @@ def test_jobs_share_one_download_without_a_nearby_backup(passes_files: None, fau
     swarm = simulate_pipeline(members, "laptop", {"build": "far"}, ("server",), [fault])
     assert all(count_copies(swarm, receiver=name) >= 1 for name in "abc")
     assert sum(swarm.medium.served_bytes["laptop", name] for name in "abc") < 1.3 * len(TREE)
+
+
+def simulate_later_runs(
+    monkeypatch: pytest.MonkeyPatch, kind: str, delays_s: dict[str, float], faults: Sequence[Fault] = ()
+) -> tuple[Swarm, dict[str, float]]:
+    """Read a file that only distant members have, in one run per reader. Also return how long each fetch took."""
+    run, builds, took_s = FakeRunner.run, [], {}
+
+    async def run_with_file(self, task, log, report, store):
+        if task.task == "build":
+            builds.append(task.run)
+            blob = store._blobs.put(TREE)
+            if kind == "cache":
+                store.add_cache(Cache("key", "version", "scope", blob, len(TREE)))
+            else:
+                store.add_artifact(Artifact("name", blob, len(TREE)))
+        else:
+            await trio.sleep(delays_s[task.task])
+            [file] = store.list_caches() if kind == "cache" else store.list_run_artifacts(builds[0])
+            started_at = trio.current_time()
+            await store.fetch(file.blob)
+            took_s[task.task] = trio.current_time() - started_at
+        return await run(self, task, log, report, store)
+
+    monkeypatch.setattr(FakeRunner, "run", run_with_file)
+    monkeypatch.setattr(MemoryFiles, "get_path", lambda self, cid: None)
+    monkeypatch.setattr("coterie.peer.artifact_store.mark_used", lambda path: None)
+    select = BlobReplication._select_result_blobs
+
+    def select_on_founder(self, event, op, *arguments, **options):
+        is_founder = self.candidates.me == swarm.machines["founder"].peer_id
+        blobs = (*select(self, event, op, *arguments, **options), *(cache.blob for cache in op.caches))
+        return blobs if is_founder else ()
+
+    monkeypatch.setattr(BlobReplication, "_select_result_blobs", select_on_founder)
+    members = [Member(name, labels=frozenset({name})) for name in ("founder", "laptop", *"abc")]
+    links = [replace(slow_link(name), extra_s=0.05) for name in ("founder", "laptop")]
+    swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0, longest_s=1.0)), members, [*links, *faults])
+
+    async def scenario(swarm: Swarm) -> None:
+        for at_s, job, label in ((START_S, "build", "laptop"), *((LATER_S, name, name) for name in delays_s)):
+            await swarm.until(at_s)
+            op = independent_submit(swarm.blob("founder"), 1)
+            swarm.submit("founder", replace(op, tasks=(TaskSpec(job, job, (), (label,)),)))
+        await swarm.until(LATER_S + 3 * COPY_S)
+
+    swarm.run(scenario)
+    return swarm, took_s
+
+
+def count_distant_copies(swarm: Swarm) -> float:
+    return sum(swarm.medium.served_bytes[pair] for pair in product(("founder", "laptop"), "abc")) / len(TREE)
+
+
+@pytest.mark.parametrize("kind", ["cache", "artifact"])
+@pytest.mark.parametrize("delays_s", [(0, 0, 0), (0, 0.9, 1.8), (1.8, 0.9, 0), (0, 5, 10), (10, 5, 0)], ids=str)
+def test_runs_share_one_download_of_an_earlier_file(monkeypatch: pytest.MonkeyPatch, kind: str, delays_s) -> None:
+    swarm, took_s = simulate_later_runs(monkeypatch, kind, dict(zip("abc", delays_s, strict=True)))
+    assert count_distant_copies(swarm) < 1.3
+    assert all(took_s[name] < COPY_S + 4 for name in "abc")
+
+
+def test_download_from_the_backup_is_shared(monkeypatch: pytest.MonkeyPatch) -> None:
+    faults = [Crash("laptop", LATER_S - 1, 1000.0)]
+    swarm, took_s = simulate_later_runs(monkeypatch, "cache", dict.fromkeys("abc", 0.0), faults)
+    assert count_distant_copies(swarm) < 1.3
+    assert len(took_s) == 3
+
+
+@pytest.mark.parametrize("fault", [Crash, Pause])
+@pytest.mark.parametrize("first", "abc")
+def test_one_member_takes_over_a_shared_download(monkeypatch: pytest.MonkeyPatch, first: str, fault) -> None:
+    delays_s = dict.fromkeys("abc", 2.0) | {first: 0.0}
+    swarm, took_s = simulate_later_runs(monkeypatch, "cache", delays_s, [fault(first, LATER_S + 5, 1000.0)])
+    assert count_distant_copies(swarm) < 1.3 + 5 / COPY_S  # what the first member received is lost
+    assert all(took_s[name] < COPY_S + 10 for name in "abc" if name != first)
+
+
+def test_idle_and_frozen_members_barely_delay_a_download(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, took_s = simulate_later_runs(monkeypatch, "cache", {"a": 2.0}, [Pause("b", LATER_S + 1, 1000.0)])
+    assert took_s["a"] < COPY_S + 2

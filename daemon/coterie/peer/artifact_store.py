@@ -25,7 +25,7 @@ class BlobArtifactStore:
     """The artifact store of one attempt: the existing artifacts and caches, plus those that the attempt adds.
 
     `artifacts` returns the current artifacts of a run, and `caches` returns all caches, newest first. `fetch` downloads
-    a missing blob or raises UserError; its second argument indicates whether the job requires the blob.
+    a missing blob or raises UserError; its other arguments are the size and whether the job requires the blob.
     `added_artifacts` and `added_caches` are published when the attempt finishes.
     """
 
@@ -35,7 +35,7 @@ class BlobArtifactStore:
         run: str,
         artifacts: Callable[[str], Iterable[Artifact]] = _get_no_artifacts,
         caches: Callable[[], Iterable[Cache]] = tuple,
-        fetch: Callable[[Cid, bool], Awaitable[None]] | None = None,
+        fetch: Callable[[Cid, int, bool], Awaitable[None]] | None = None,
         put_file: Callable[[Path], Cid] | None = None,
     ) -> None:
         self._blobs = blobs
@@ -44,17 +44,20 @@ class BlobArtifactStore:
         self._caches = caches
         self._fetch = fetch
         self._put_file = put_file or blobs.put_file
+        self._artifact_sizes: dict[Cid, int] = {}
         self._unavailable: set[Cid] = set()
         self.added_artifacts: tuple[Artifact, ...] = ()
         self.added_caches: tuple[Cache, ...] = ()
 
     def list_artifacts(self) -> tuple[Artifact, ...]:
         """Return the run's artifacts: those of finished jobs and those added by this attempt."""
-        return _select_latest((*self._artifacts(self._run), *self.added_artifacts))
+        return _select_latest((*self.list_run_artifacts(self._run), *self.added_artifacts))
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
-        """Return the artifacts of another run, or nothing if the run is unknown."""
-        return _select_latest(self._artifacts(run))
+        """Return the artifacts of any run, or nothing if the run is unknown."""
+        artifacts = _select_latest(self._artifacts(run))
+        self._artifact_sizes.update((artifact.blob, artifact.size_bytes) for artifact in artifacts)
+        return artifacts
 
     def has_artifact(self, name: str) -> bool:
         return any(artifact.name == name for artifact in self.list_artifacts())
@@ -102,8 +105,9 @@ class BlobArtifactStore:
             if self._fetch is None:
                 self._unavailable.add(blob)
                 raise UserError(f"blob {blob} is no longer stored on this machine")
+            cache = next((cache for cache in self._caches() if cache.blob == blob), None)
             try:
-                await self._fetch(blob, all(cache.blob != blob for cache in self._caches()))
+                await self._fetch(blob, cache.size_bytes if cache else self._artifact_sizes.get(blob, 0), cache is None)
             except UserError:
                 self._unavailable.add(blob)
                 raise

@@ -21,6 +21,7 @@ from coterie_protocols.sync.requests import (
     RANGES_MAX,
     BlobRequest,
     ChunkListRequest,
+    Progress,
     RangesRequest,
     encode_request,
 )
@@ -240,14 +241,15 @@ class ActiveFetch:
     upstream_missing_bytes: int | None = None
     """While this machine waits for a nearby member, what that member still lacks."""
 
-    def count_awaited_bytes(self, size_bytes: int) -> int:
-        """Return how many bytes have yet to arrive. `size_bytes` is used if there is no chunk list."""
+    def get_progress(self, size_bytes: int) -> Progress:
+        """Return the report for members that await the blob. `size_bytes` is used if there is no chunk list."""
         if self.upstream_missing_bytes is not None:
-            return self.upstream_missing_bytes
+            return Progress(self.upstream_missing_bytes, is_waiting=True)
         if self.download is None:
-            return size_bytes
-        missing_bytes = self.download.count_missing_bytes()
-        return max(0, size_bytes - self.download.position) if missing_bytes is None else missing_bytes
+            return Progress(size_bytes, is_waiting=True)
+        if (missing_bytes := self.download.count_missing_bytes()) is None:
+            missing_bytes = max(0, size_bytes - self.download.position)
+        return Progress(missing_bytes, is_waiting=self.download.peer is None)
 
 
 async def _read_nothing() -> AsyncGenerator[bytes]:

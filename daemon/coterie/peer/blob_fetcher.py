@@ -12,14 +12,14 @@ from coterie.peer.blob_download import ActiveFetch, BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
 from coterie.peer.faster_holder import seek_faster_holder
 from coterie.peer.inline_plans import expand_plan_untrusted
-from coterie.peer.link_speeds import LinkSpeeds
+from coterie.peer.link_speeds import NEARER_PEERS_MAX, NEGLIGIBLE_TRANSFER_S, LinkSpeeds
 from coterie.peer.nearby_copy import UPSTREAM_WAIT_S_MAX, NearbyCopy, Upstream, wait_until_stored
+from coterie.peer.nearby_downloaders import find_possible_downloaders, select_expected_downloaders
 from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
 from coterie.system.exception_groups import unwrap_single
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
 from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater, UserError
@@ -37,10 +37,6 @@ REJOIN_S_MAX: Final = 10.0
 CONNECTION_POLL_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 600.0
 ANNOUNCED_PLANS_MAX: Final = 16
-NEARER_PEERS_MAX: Final = 3
-"""The number of nearby members that are asked for a blob before its distant source."""
-NEGLIGIBLE_TRANSFER_S: Final = 0.5
-"""A shorter download is faster than waiting for another machine."""
 
 log = structlog.get_logger(__name__)
 
@@ -146,13 +142,13 @@ class BlobFetcher:
         sources: Sequence[PeerId],
         return_s: float = 0.0,
         member: PeerId | None = None,
-        upstream: Upstream | None = None,
+        size_bytes: int = 0,
     ) -> None:
         """Wait until all the blobs are stored locally and intact.
 
         Wait up to `return_s` seconds for disconnected members, because a member that is restarting may have the only
-        copy. Sources that are online always get at least REJOIN_S_MAX to reconnect. `upstream` names other members that
-        are downloading the blobs.
+        copy. Sources that are online always get at least REJOIN_S_MAX to reconnect. Given the `size_bytes` of a
+        large blob, nearby members share its download.
 
         Raise TryLater if no reachable peer has a blob or the transfer stalls, QuotaExceeded if the member's quota is
         used up, and UserError on a disk error.
@@ -162,7 +158,7 @@ class BlobFetcher:
             self._stall_timeouts.add(stall_timeout)
             try:
                 for cid in blobs:
-                    while not await self._ensure_present(cid, tuple(sources), member, upstream):
+                    while not await self._ensure_present(cid, tuple(sources), member, size_bytes):
                         if not await self._wait_for_reconnect(sources, started_at, return_s):
                             hint = "try again when more peers are connected"
                             removal = self._blobs.get_removal(cid)
@@ -225,23 +221,13 @@ class BlobFetcher:
                     return True
         return False
 
-    async def _select_nearby(self, download: BlobDownload, upstream: Upstream | None) -> Upstream | None:
-        """Return the nearby members that are downloading the same large blob, so that its source sends it only once."""
-        item = self._queued.get(download.cid)
-        if item is not None and item.upstream:
-            upstream = Upstream(item.sources[0], item.upstream)
-        if upstream is None:
-            return None
-        source, missing_bytes, connected = upstream.source, upstream.missing_bytes, self._network.connected()
-        peers = [peer for peer in upstream.peers if peer in connected]
-        nearby = sorted(self._speeds.find_nearer(peers, source), key=peers.index)  # each awaits the earlier ones
-        # Every candidate downloads a source tree, so sharing it also pays on a local network.
-        if missing_bytes is None and (nearby := nearby or list(filter(self._speeds.is_local, peers))):
-            await download.prepare(source)
-            missing_bytes = download.count_missing_bytes()
-        if not nearby or (missing_bytes is not None and missing_bytes < LARGE_INPUT_BYTES):
-            return None
-        return Upstream(source, tuple(nearby[:NEARER_PEERS_MAX]), missing_bytes)
+    async def _select_nearby(self, download: BlobDownload, size_bytes: int) -> Upstream | None:
+        connected = self._network.connected()
+        if (item := self._queued.get(download.cid)) is not None and item.upstream:
+            peers = [peer for peer in item.upstream if peer in connected]
+            return await select_expected_downloaders(self._speeds, download, item.sources[0], peers)
+        peers = [peer for peer in self._members() if peer in connected]
+        return await find_possible_downloaders(self._network, self._speeds, download.cid, size_bytes, peers)
 
     def _record_upstream_progress(self, fetch: ActiveFetch, missing_bytes: int) -> None:
         fetch.upstream_missing_bytes = missing_bytes
@@ -251,18 +237,18 @@ class BlobFetcher:
         return self._fetching[cid].download if cid in self._fetching else None
 
     async def _ensure_present(
-        self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, upstream: Upstream | None = None
+        self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, size_bytes: int = 0
     ) -> bool:
         """Fetch a blob unless an intact copy is present, sharing one transfer among concurrent callers."""
         while not (self._blobs.touch(cid) and await self._blobs.verify(cid)):
             in_progress = self._fetching.get(cid)
             if in_progress is None:
-                return await self._fetch_from_any(cid, sources, member, upstream)
+                return await self._fetch_from_any(cid, sources, member, size_bytes)
             await in_progress.done.wait()
         return True
 
     async def _fetch_from_any(
-        self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, upstream: Upstream | None
+        self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, size_bytes: int
     ) -> bool:
         self._fetching[cid] = ActiveFetch()
         try:
@@ -277,12 +263,12 @@ class BlobFetcher:
                 connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))
             # In a large coterie, an online peer may need to be dialed first.
             unconnected_sources = [peer for peer in sources if peer not in connected]
-            return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member, upstream)
+            return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member, size_bytes)
         finally:
             self._fetching.pop(cid).done.set()
 
     async def _fetch_from_peers(
-        self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None, upstream: Upstream | None
+        self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None, size_bytes: int
     ) -> bool:
         """Fetch a blob, continuing wherever an earlier download or another peer stopped.
 
@@ -292,7 +278,7 @@ class BlobFetcher:
         download = BlobDownload(self._network, cid, offset, self._source_chunks, self._speeds.record)
         fetch = self._fetching[cid]
         fetch.download = download
-        if nearby := await self._select_nearby(download, upstream):
+        if nearby := await self._select_nearby(download, size_bytes):
             on_report = partial(self._record_upstream_progress, fetch)
             peers = await NearbyCopy(self._network, self._speeds, cid, nearby, on_report).wait(peers)
             fetch.upstream_missing_bytes = None

@@ -24,6 +24,7 @@ from coterie_protocols.sync.requests import (
     BlobRequest,
     ChunkListRequest,
     LogRequest,
+    Progress,
     RangesRequest,
     decode_request_untrusted,
     encode_progress,
@@ -125,15 +126,17 @@ async def await_blob(
     blobs: Blobs, request: AwaitRequest, downloading: Mapping[Cid, ActiveFetch]
 ) -> AsyncGenerator[bytes]:
     """Finish once an intact copy of a blob is stored. Until it is complete, report the missing bytes at intervals."""
-    cid = request.blob
+    cid, was_waiting = request.blob, True
     started_at = report_at = trio.current_time()
     while not blobs.has(cid) and (cid in downloading or trio.current_time() < started_at + DOWNLOAD_START_S_MAX):
-        if cid in downloading and trio.current_time() >= report_at:
-            report_at = trio.current_time() + PROGRESS_INTERVAL_S
-            yield encode_progress(downloading[cid].count_awaited_bytes(request.size_bytes))
+        if cid in downloading:
+            progress = downloading[cid].get_progress(request.size_bytes)
+            if trio.current_time() >= report_at or progress.is_waiting != was_waiting:
+                report_at, was_waiting = trio.current_time() + PROGRESS_INTERVAL_S, progress.is_waiting
+                yield encode_progress(progress)
         await trio.sleep(AWAIT_POLL_S)
     if blobs.has(cid):
-        yield encode_progress(0)
+        yield encode_progress(Progress(0))
     if not await blobs.verify(cid):
         raise BadMessage("blob not found")
 

@@ -21,6 +21,10 @@ MEASUREMENT_AGE_S_MAX: Final = 3600.0
 MEASUREMENTS_MAX: Final = 256
 NEARER_FACTOR: Final = 2.0
 """Smaller differences between two speeds may be noise."""
+NEARER_PEERS_MAX: Final = 3
+"""The number of nearby members that are asked for a blob before its distant source."""
+NEGLIGIBLE_TRANSFER_S: Final = 0.5
+"""A shorter download is faster than waiting for another machine."""
 
 
 class _Measurement(NamedTuple):
@@ -71,9 +75,12 @@ class LinkSpeeds:
         return entry.bytes_per_s if is_same_path else None
 
 
-async def time_probe(network: Network, peer: PeerId, cid: Cid, length: int) -> float:
-    """Return the seconds that `peer` takes to send `length` bytes of a blob. Raise Unreachable on failure."""
-    request, started_at = BlobRequest(cid, 1, length), trio.current_time()  # at offset 0, it would verify the blob
+async def time_probe(network: Network, peer: PeerId, cid: Cid, length: int, offset: int = 1) -> float:
+    """Return the seconds that `peer` takes to send `length` bytes of a blob. Raise Unreachable on failure.
+
+    At offset 0, the peer would first verify the blob.
+    """
+    request, started_at = BlobRequest(cid, offset, length), trio.current_time()
     async with network.fetch(peer, encode_request(request)) as chunks:
         async for chunk in chunks:
             if (length := length - len(chunk)) < 0:  # an old peer ignores the length

@@ -19,7 +19,8 @@ from coterie.peer.link_speeds import NEARER_FACTOR, LinkSpeeds, time_probe
 from coterie.ports.network import Network, Unreachable
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import AwaitRequest, decode_progress_untrusted, encode_request
+from coterie_protocols.scheduling.blob_replication import rank_downloaders
+from coterie_protocols.sync.requests import AwaitRequest, Progress, decode_progress_untrusted, encode_request
 
 UPSTREAM_WAIT_S_MAX: Final = 600.0
 """How long to wait for other members to finish their downloads of a blob."""
@@ -31,8 +32,9 @@ LATEST_REPORTS: Final = 8
 """How many determine it after a slowdown."""
 SLOWDOWN_FACTOR: Final = 4.0
 """The speed of a download varies less than this while its links stay the same."""
-LATENCY_S_MAX: Final = 2.0
-"""A source that takes longer to send one byte has stalled."""
+SOURCE_DELAY_S_MAX: Final = 1.0
+"""A source has stalled if it needs this long to send one byte, in addition to PROBE_ROUND_TRIPS_MAX."""
+PROBE_ROUND_TRIPS_MAX: Final = 4
 PROBE_DIVISORS: Final = (256, 64, 16)
 """The blob's size divided by that of each probe. A larger one is sent only if latency has dominated the last."""
 
@@ -40,15 +42,17 @@ log = structlog.get_logger(__name__)
 
 
 class Upstream(NamedTuple):
-    """The `peers` that download a blob from `source`. `missing_bytes` is what this machine lacks, if that is known."""
+    """The `peers` that may download a blob from `source`. `missing_bytes` is what this machine lacks, if known."""
 
     source: PeerId
     peers: tuple[PeerId, ...]
     missing_bytes: int | None = None
+    start_s: float = SILENCE_S_MAX
+    """How long to wait while none of them is downloading the blob or is about to."""
 
 
 async def wait_until_stored(
-    network: Network, peer: PeerId, request: AwaitRequest, on_report: Callable[[int], None] = lambda missing: None
+    network: Network, peer: PeerId, request: AwaitRequest, on_report: Callable[[Progress], None] = lambda _: None
 ) -> bool:
     """Return whether `peer` has a blob or completes its download. The caller must limit the time."""
     try:
@@ -65,15 +69,21 @@ async def wait_until_stored(
 class _Neighbor:
     """An awaited member. Each report is a time and the bytes that it lacked."""
 
-    patience: trio.CancelScope = field(default_factory=lambda: trio.move_on_after(SILENCE_S_MAX))
-    comparison: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ranks_earlier: bool
+    timeout: trio.CancelScope = field(default_factory=lambda: trio.move_on_after(SILENCE_S_MAX))
+    is_downloading: bool = False
+    is_waiting: bool = False
     reports: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=REPORTS_MAX))
     peak_bytes_per_s: float = 0.0
 
-    def record(self, missing_bytes: int) -> None:
+    def record(self, progress: Progress) -> None:
+        missing_bytes = progress.missing_bytes
+        if self.is_waiting and not progress.is_waiting:  # so far, it has repeated the reports of another member
+            self.reports.clear()
+        self.is_downloading, self.is_waiting = not progress.is_waiting, progress.is_waiting
         # Verifying a complete blob takes time, during which only the connection sends keepalives.
-        self.patience.relative_deadline = SILENCE_S_MAX if missing_bytes else UPSTREAM_WAIT_S_MAX
-        if self.reports and missing_bytes > self.reports[-1][1]:  # it has stopped waiting, and started its own download
+        self.timeout.relative_deadline = SILENCE_S_MAX if missing_bytes else UPSTREAM_WAIT_S_MAX
+        if self.reports and missing_bytes > self.reports[-1][1]:  # the download has started over
             self.reports.clear()
         self.reports.append((trio.current_time(), missing_bytes))
         self.peak_bytes_per_s = max(self.peak_bytes_per_s, self._measure_speed(LATEST_REPORTS, 0))
@@ -84,6 +94,9 @@ class _Neighbor:
             return 0.0
         count, unseen_bytes = (LATEST_REPORTS, UNSEEN_BYTES) if self.has_slowed() else (REPORTS_MAX, CHUNK_BYTES)
         return self.reports[-1][1] / self._measure_speed(count, unseen_bytes)
+
+    def has_stalled(self) -> bool:
+        return len(self.reports) > 1 and self.reports[-2][1] == self.reports[-1][1]
 
     def has_slowed(self) -> bool:
         if len(self.reports) < LATEST_REPORTS:
@@ -96,7 +109,10 @@ class _Neighbor:
 
 
 class NearbyCopy:
-    """One wait. `on_report` receives the number of bytes that the first awaited member still lacks."""
+    """One wait. `on_report` receives the number of bytes that the leader still lacks.
+
+    The leader is a member that is downloading or, failing that, the first waiting member that ranks before this one.
+    """
 
     def __init__(
         self, network: Network, speeds: LinkSpeeds, cid: Cid, upstream: Upstream, on_report: Callable[[int], None]
@@ -106,9 +122,12 @@ class NearbyCopy:
         self._cid = cid
         self._upstream = upstream
         self._on_report = on_report
-        self._awaited = {peer: _Neighbor() for peer in upstream.peers}
+        ranking = rank_downloaders(cid, (*upstream.peers, network.peer_id))
+        own_rank = ranking.index(network.peer_id)
+        self._awaited = {peer: _Neighbor(rank < own_rank) for rank, peer in enumerate(ranking) if rank != own_rank}
+        self._leader: _Neighbor | None = None
+        self._leader_scope = trio.CancelScope()
         self._ranks: dict[PeerId, int] = {}
-        self._is_source_stalled = False
 
     async def wait(self, peers: Iterable[PeerId]) -> list[PeerId]:
         """Wait, and return `peers` with the member that now has the blob first, and slow or silent ones last.
@@ -119,53 +138,77 @@ class NearbyCopy:
             async with trio.open_nursery() as nursery:
                 for peer in self._awaited:
                     nursery.start_soon(self._follow, peer, nursery.cancel_scope)
-                if size_bytes := self._upstream.missing_bytes:
-                    for neighbor in list(self._awaited.values()):
-                        with neighbor.comparison:
-                            await self._wait_until_source_is_faster(neighbor, size_bytes)
-                            neighbor.patience.cancel()
+                while self._awaited:
+                    with trio.CancelScope() as self._leader_scope:
+                        await self._supervise(self._leader)
         return sorted(peers, key=lambda peer: self._ranks.get(peer, 0))
 
+    async def _supervise(self, leader: _Neighbor | None) -> None:
+        """Until the leader changes, give up on it if it is too slow, or on all members if none becomes the leader."""
+        if leader is None:
+            await trio.sleep(self._upstream.start_s)
+            for neighbor in self._awaited.values():
+                neighbor.timeout.cancel()
+        elif size_bytes := self._upstream.missing_bytes:
+            await self._wait_until_source_is_faster(leader, size_bytes)
+            leader.timeout.cancel()
+        await trio.sleep_forever()
+
+    def _update_leader(self) -> None:
+        downloading = (neighbor for neighbor in self._awaited.values() if neighbor.is_downloading)
+        waiting = (neighbor for neighbor in self._awaited.values() if neighbor.is_waiting and neighbor.ranks_earlier)
+        leader = next(downloading, None) or next(waiting, None)
+        if leader is not self._leader or not self._awaited:
+            self._leader = leader
+            self._leader_scope.cancel()
+
     async def _follow(self, peer: PeerId, wait: trio.CancelScope) -> None:
-        def record(missing_bytes: int) -> None:
-            neighbor.record(missing_bytes)
-            if peer == next(iter(self._awaited)):
-                self._on_report(missing_bytes)
+        def record(progress: Progress) -> None:
+            neighbor.record(progress)
+            self._update_leader()
+            if neighbor is self._leader:
+                self._on_report(progress.missing_bytes)
 
         neighbor, request = self._awaited[peer], AwaitRequest(self._cid, self._upstream.missing_bytes or 0)
-        with neighbor.patience:
+        with neighbor.timeout:
             if await wait_until_stored(self._network, peer, request, record):
                 self._ranks[peer] = -1
                 wait.cancel()
-        if neighbor.patience.cancelled_caught:
+        if neighbor.timeout.cancelled_caught:
             self._ranks[peer] = 1
-        self._awaited.pop(peer).comparison.cancel()
+        del self._awaited[peer]
+        self._update_leader()
 
     async def _wait_until_source_is_faster(self, neighbor: _Neighbor, size_bytes: int) -> None:
         """Compare at doubling intervals, because a link can change and one measurement can be disturbed."""
-        expected_s, pause_s = size_bytes / self._speeds.estimate_best(self._upstream.source), SILENCE_S_MAX
-        neighbor.reports.clear()  # so far, it may have repeated the reports of an earlier member
-        await trio.sleep(expected_s / NEARER_FACTOR)  # the source verifies a blob before the member makes progress
+        source = self._upstream.source
+        expected_s, pause_s = size_bytes / self._speeds.estimate_best(source), SILENCE_S_MAX
+        neighbor.reports.clear()  # so far, it may have repeated the reports of an earlier leader
+        compare_at = trio.current_time() + expected_s / NEARER_FACTOR  # the source first verifies the blob
+        was_unreachable = False
         while True:
-            if neighbor.estimate_remaining_s() <= NEARER_FACTOR * expected_s:
-                await trio.sleep(PROGRESS_INTERVAL_S)
+            await trio.sleep(PROGRESS_INTERVAL_S)
+            is_due = trio.current_time() >= compare_at and neighbor.estimate_remaining_s() > NEARER_FACTOR * expected_s
+            # An outage of the source must be seen while it lasts. Afterward, it looks like a slow member.
+            if not (is_due or neighbor.has_stalled() or was_unreachable):
                 continue
             try:
-                if await self._is_source_faster(neighbor, size_bytes):
-                    return
+                latency_s = await time_probe(self._network, source, self._cid, 1)
+                delay_s = latency_s - PROBE_ROUND_TRIPS_MAX * (self._network.get_rtt_s(source) or 0.0)
+                if was_unreachable or delay_s > SOURCE_DELAY_S_MAX:
+                    was_unreachable = False
+                    await trio.sleep(RESUME_DELAYS_S[-1])  # the member needs time to resume
+                    neighbor.reports.clear()
+                elif is_due:
+                    if await self._is_source_faster(neighbor, size_bytes, latency_s):
+                        return
+                    compare_at, pause_s = trio.current_time() + pause_s, 2 * pause_s
             except Unreachable as error:
-                log.debug("speed not measured", blob=self._cid, peer=self._upstream.source, reason=str(error))
-            await trio.sleep(pause_s)
-            pause_s *= 2
+                log.debug("speed not measured", blob=self._cid, peer=source, reason=str(error))
+                was_unreachable = True
+                await trio.sleep(SILENCE_S_MAX)
 
-    async def _is_source_faster(self, neighbor: _Neighbor, size_bytes: int) -> bool:
-        was_stalled, self._is_source_stalled = self._is_source_stalled, True
-        latency_s = await time_probe(self._network, self._upstream.source, self._cid, 1)
-        self._is_source_stalled = False
-        if was_stalled or latency_s > LATENCY_S_MAX:  # that has stalled the member too, which needs time to resume
-            await trio.sleep(RESUME_DELAYS_S[-1])
-            neighbor.reports.clear()
-            return False
+    async def _is_source_faster(self, neighbor: _Neighbor, size_bytes: int, latency_s: float) -> bool:
         for divisor in PROBE_DIVISORS:
             probe_s = await time_probe(self._network, self._upstream.source, self._cid, size_bytes // divisor)
             remaining_s = neighbor.estimate_remaining_s()

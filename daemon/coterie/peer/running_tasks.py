@@ -13,7 +13,6 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
 from coterie.peer.fork_requests import find_rejection
 from coterie.peer.metrics import Metrics
-from coterie.peer.nearby_copy import Upstream
 from coterie.peer.task_log import find_canceller, log_end, log_start
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.peer.worker_tasks import INPUT, WorkerTasks
@@ -183,12 +182,8 @@ class RunningTasks:
         log_end(task, result, reason, self._stops.pop(task.claim, None), canceller, took_s)
 
     def _create_artifact_store(self, task: StartTask, blob_fetcher: BlobFetcher) -> BlobArtifactStore:
-        async def fetch(blob: Cid, is_required: bool) -> None:
-            upstream = None
-            if replication := self.replica.capacity.find_replication(task.run, blob):
-                size_bytes, producer, peers = replication
-                upstream = Upstream(producer, peers, size_bytes)
-            await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account, upstream)
+        async def fetch(blob: Cid, size_bytes: int, is_required: bool) -> None:
+            await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account, size_bytes)
 
         return BlobArtifactStore(
             self.blobs,
@@ -225,8 +220,9 @@ class RunningTasks:
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)
         if INPUT not in task.inputs or task.worker is None:
             for blob in blobs:
+                size_bytes = self._get_large_input_size(task, blob)
                 try:
-                    await blob_fetcher.require((blob,), (task.submitter,), member=task.account)
+                    await blob_fetcher.require((blob,), (task.submitter,), member=task.account, size_bytes=size_bytes)
                 except TryLater as error:
                     raise TryLater(self._describe_missing_input(task, blob, error), error.hint) from None
                 await self.blobs.materialize(blob)  # this may have to reassemble the file, which can be slow
@@ -250,6 +246,12 @@ class RunningTasks:
                 return refusal
             self._preparing.add(task.claim)
             return await runner.run(task, writer, report, store)
+
+    def _get_large_input_size(self, task: StartTask, blob: Cid) -> int:
+        """Return the size that the submitter declared for a large blob, or 0."""
+        run = self.replica.runs.get(task.run)
+        inputs = run.submission.op.large_inputs if run and run.submission else ()
+        return next((item.size_bytes for item in inputs if item.blob == blob), 0)
 
     def _find_refusal(self, task: StartTask) -> TaskResult | None:
         """Return the result of a job that must not start because its commit is from a fork and was rejected."""

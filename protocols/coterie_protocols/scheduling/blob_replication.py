@@ -1,7 +1,7 @@
 """Chooses the blobs that this peer replicates, so that they outlive the machine that produced them."""
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -23,11 +23,16 @@ POSSIBLE_HOLDERS_MAX: Final = 8
 """The number of members that are asked for their copy before a backup is made."""
 
 
-def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId], list[PeerId]]:
-    """Return the online workers that could run a job of `run`, and the other ones. The submitter is in neither list.
+def rank_downloaders(blob: Cid, peers: Iterable[PeerId]) -> list[PeerId]:
+    """Return the order in which members that all lack a blob download it for the others.
 
-    All members order them in the same way, so two members that wait for earlier ones never wait for each other.
+    It depends only on the blob, so members that wait for earlier ones never wait for each other, even across runs.
     """
+    return rank(hashlib.sha256(blob.encode()).digest(), peers)
+
+
+def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId], list[PeerId]]:
+    """Return the online workers that could run a job of `run`, and the other ones, both without the submitter."""
     assert run.submission is not None, "only submitted runs have a source tree"
     submitter, authority = run.submission.header.author, candidates.state.authority
     jobs = {frozenset(map(str.lower, spec.labels)): spec for spec in run.specs.values() if get_gate(spec) is None}
@@ -43,12 +48,12 @@ def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId]
 
     online = (peer for peer in authority.members if peer == candidates.me or candidates.presence.is_alive(peer))
     workers = [peer for peer in online if peer != submitter and authority.has_role(peer, "work")]
-    ranking = rank(hashlib.sha256(run.id.encode()).digest(), workers)
+    ranking = rank_downloaders(run.submission.op.source or run.submission.op.plan, workers)
     runners = ranking if is_for_workers(run) else list(filter(could_run, ranking))
     return runners, [peer for peer in ranking if peer not in runners]
 
 
-def rank_replica_holders(candidates: Candidates, result: Header, submitter: PeerId, *, is_cache: bool) -> list[PeerId]:
+def _rank_replica_holders(candidates: Candidates, result: Header, submitter: PeerId, *, is_cache: bool) -> list[PeerId]:
     """Return the online members that could replicate a blob of a result. The first one does.
 
     The run's submitter replicates the log, steps and artifacts. If the submitter is offline or produced these blobs
@@ -124,7 +129,7 @@ class BlobReplication:
         if old:
             return get_referenced_blobs(op) if submitter == me else ()
         blobs, caches = get_referenced_blobs(op), tuple(cache.blob for cache in op.caches)
-        rank_holders = partial(rank_replica_holders, self.candidates, event.header, submitter)
+        rank_holders = partial(_rank_replica_holders, self.candidates, event.header, submitter)
         return (
             *(blobs if submitter == me or rank_holders(is_cache=False)[:1] == [me] else ()),
             *(caches if caches and rank_holders(is_cache=True)[:1] == [me] else ()),

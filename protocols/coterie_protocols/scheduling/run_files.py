@@ -28,7 +28,7 @@ class RunFile(NamedTuple):
     is_cache: bool
 
 
-def iterate_large_files(run: Run, authority: Authority) -> Iterator[RunFile]:
+def _iterate_large_files(run: Run, authority: Authority) -> Iterator[RunFile]:
     """Yield the large artifacts and caches of a run's accepted results."""
     for task in run.specs:
         if done := run.get_task_state(task, authority).done:
@@ -49,7 +49,7 @@ def find_large_inputs(state: State, run: Run, task: str) -> dict[LargeInput, Pee
     assert run.submission is not None, "only submitted runs have tasks"
     op, submitter = run.submission.op, run.submission.header.author
     reads = [read for read in op.reads if read.job == run.specs[task].job]
-    produced = list(islice(iterate_large_files(run, state.authority), EXAMINED_FILES_MAX)) if reads else []
+    produced = list(islice(_iterate_large_files(run, state.authority), EXAMINED_FILES_MAX)) if reads else []
     files = {file.blob: file for read in reads for file in _select_files(read, produced)}.values()
     by_holder = defaultdict[PeerId, list[LargeInput]](list)
     for file in files:

@@ -42,6 +42,14 @@ class AwaitRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class Progress:
+    """One report of the response to an `AwaitRequest`. A server that `is_waiting` has not started its own download."""
+
+    missing_bytes: int
+    is_waiting: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class RangesRequest:
     """A request for the concatenated `ranges` of a blob, each an offset and a length."""
 
@@ -90,14 +98,14 @@ def encode_request(request: Request) -> bytes:
             )
 
 
-def encode_progress(missing_bytes: int) -> bytes:
-    """Encode one report of the response to an `AwaitRequest`."""
-    return missing_bytes.to_bytes(PROGRESS_BYTES)
+def encode_progress(progress: Progress) -> bytes:
+    return (2 * progress.missing_bytes + progress.is_waiting).to_bytes(PROGRESS_BYTES)
 
 
-def decode_progress_untrusted(data: bytes) -> int:
-    """Return the missing bytes according to the last report in `data`."""
-    return int.from_bytes(data[-PROGRESS_BYTES:])
+def decode_progress_untrusted(data: bytes) -> Progress:
+    """Return the last report in `data`."""
+    missing_bytes, is_waiting = divmod(int.from_bytes(data[-PROGRESS_BYTES:]), 2)
+    return Progress(missing_bytes, bool(is_waiting))
 
 
 def decode_request_untrusted(data: bytes) -> Request:

@@ -31,7 +31,7 @@ class TestBlobArtifactStore(ArtifactStoreContract):
 async def test_a_blob_of_another_peer_is_fetched_once(tmp_path: Path) -> None:
     blobs, fetched = FileBlobs(tmp_path / "blobs", 10**6), list[Cid]()
 
-    async def fetch(cid: Cid, depends: bool) -> None:
+    async def fetch(cid: Cid, size_bytes: int, depends: bool) -> None:
         assert depends
         fetched.append(cid)
         assert blobs.put(b"far away") == cid

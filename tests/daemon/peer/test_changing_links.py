@@ -11,11 +11,10 @@ import trio
 from trio.testing import MockClock
 
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.nearby_copy import Upstream
 from coterie.ports.network import Unreachable
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import AwaitRequest, decode_request_untrusted, encode_progress
+from coterie_protocols.sync.requests import AwaitRequest, Progress, decode_request_untrusted, encode_progress
 from protocols.builders import key
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas
 from support.peer_harness import FakeNetwork
@@ -44,6 +43,7 @@ class Links:
     near: Speeds
     near_download: Speeds | None = None
     verify_s: float = 0.0
+    origin_offline: tuple[float, float] = (0, 0)
     sent: Counter[PeerId] = field(default_factory=Counter)
 
     async def respond(self, peer: PeerId, data: bytes) -> AsyncGenerator[bytes]:
@@ -52,10 +52,12 @@ class Links:
         if isinstance(request, AwaitRequest):
             missing_bytes = len(DATA)
             while missing_bytes > 0:
-                yield encode_progress(missing_bytes)
+                yield encode_progress(Progress(missing_bytes))
                 missing_bytes -= sum([await tick(self.near_download) for _ in range(10)])
             self.near_download = None
             return
+        if peer == ORIGIN and self.origin_offline[0] <= trio.current_time() < self.origin_offline[1]:
+            raise Unreachable("connection refused")
         if peer == NEAR and self.near_download:
             raise Unreachable("blob not found")
         await trio.sleep(0 if request.offset else self.verify_s)
@@ -76,8 +78,7 @@ class Links:
         network = FakeNetwork(ME)
         network.connected_peers, network.responder, network.get_rtt_s = set(RTT_S), responder, RTT_S.get
         fetcher = BlobFetcher(MemoryFiles(), network, lambda: list(RTT_S), bool, UnlimitedQuotas())
-        upstream = Upstream(ORIGIN, (NEAR,), len(DATA)) if self.near_download else None
-        await fetcher.require((CID,), (ORIGIN,), upstream=upstream)
+        await fetcher.require((CID,), (ORIGIN,), size_bytes=len(DATA) if self.near_download else 0)
         return trio.current_time()
 
 
@@ -108,9 +109,22 @@ async def test_wait_ends_soon_after_the_nearby_member_slows_down(autojump_clock:
     assert await Links({0: 1}, {0: 20}, near_download={0: 1, 5: 0.06}).time_fetch() < 21
 
 
-@pytest.mark.parametrize("thaw_s", [15, 30])
-async def test_frozen_origin_is_not_blamed_on_the_nearby_member(autojump_clock: MockClock, thaw_s: float) -> None:
-    speeds = {0: 1, 2: 0, thaw_s: 1}
+@pytest.mark.parametrize("at_s", [0.5, 2, 4, 6])
+@pytest.mark.parametrize(("offline_s", "resume_s"), [(1.6, 3.5), (3.6, 7.5), (7, 7.5)])
+async def test_restarted_origin_is_not_blamed_on_the_nearby_member(
+    autojump_clock: MockClock, at_s: float, offline_s: float, resume_s: float
+) -> None:
+    links = Links({0: 1}, {0: 20}, {0: 1, at_s: 0, at_s + resume_s: 1}, origin_offline=(at_s, at_s + offline_s))
+    await links.time_fetch()
+    assert links.sent[ORIGIN] < len(DATA) / 10
+
+
+@pytest.mark.parametrize("at_s", [0.5, 2, 4, 6])
+@pytest.mark.parametrize("frozen_s", [1, 2, 2.5, 3, 4, 13, 28])
+async def test_frozen_origin_is_not_blamed_on_the_nearby_member(
+    autojump_clock: MockClock, at_s: float, frozen_s: float
+) -> None:
+    speeds = {0: 1, at_s: 0, at_s + frozen_s: 1}
     links = Links(speeds, {0: 20}, near_download=speeds)
     await links.time_fetch()
     assert links.sent[ORIGIN] < len(DATA) / 10

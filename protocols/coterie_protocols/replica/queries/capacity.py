@@ -5,14 +5,12 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.event_graph import EventReader
 from coterie_protocols.clock.ops import Claim, RunId, TaskSpec
-from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy, TaskFacts
 from coterie_protocols.resources import MachineStatus, Resources
-from coterie_protocols.scheduling.blob_replication import rank_replica_holders, rank_source_fetchers
+from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_files import iterate_large_files
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.workers import Tags
@@ -141,26 +139,3 @@ class CapacityQueries:
         """Return the online members that may fetch a run's source tree, the most likely first."""
         runners, others = rank_source_fetchers(self._scheduler.candidates, run)
         return [*runners, *others]
-
-    def find_replication(self, run_id: RunId, blob: Cid) -> tuple[int, PeerId, tuple[PeerId, ...]] | None:
-        """Return the size of a large artifact or cache of a run, its producer, and the members to await it from.
-
-        These are the member that replicates it, and those that may be running jobs of the run. Only members that
-        rank before this peer count, so two members never wait for each other.
-        """
-        candidates = self._scheduler.candidates
-        run = candidates.state.run(run_id)
-        if run is None or run.submission is None:
-            return None
-        for file in iterate_large_files(run, candidates.state.authority):
-            if file.blob == blob:
-                ranking = rank_replica_holders(
-                    candidates, file.header, run.submission.header.author, is_cache=file.is_cache
-                )
-                earlier = ranking[: ranking.index(candidates.me)] if candidates.me in ranking else ranking
-                views = [run.get_view(task, candidates.state.authority) for task in run.specs]
-                busy = {view.state.claim.author for view in views if view.state.claim and view.state.phase == "claimed"}
-                if any(view.ready for view in views):  # the claims of jobs that start together may not have arrived
-                    busy.update(rank_source_fetchers(candidates, run)[0])
-                return file.size_bytes, file.header.author, (*earlier[:1], *filter(busy.__contains__, earlier[1:]))
-        return None
