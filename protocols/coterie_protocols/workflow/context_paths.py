@@ -40,13 +40,17 @@ _OTHER_MENTIONS: Final = {
         rf"|{ARGUMENT_GAP}[a-z-]{_ARGUMENTS}(?:\b(?:origin|refs)/|(?:HEAD|@)[~^]|@\{{))"
     ),
 }
-_ANY_VARIABLE: Final = re.compile(
-    r"""GITHUB_(?![A-Z])|(?:^|[;&|(`!{"']|bin/|\b(?:if|then|else|do|command|exec|time|sudo(?: -\S{1,80}){0,8}) )"""
+_COMPUTED_NAME: Final = re.compile(r"GITHUB_(?![A-Z])")
+_LISTING: Final = re.compile(
+    r"""(?:^|[;&|(`!{"']|bin/|\b(?:if|then|else|do|command|exec|time|sudo(?: -\S{1,80}){0,8}) )"""
     r"[ \t]{0,80}(?:(?:print)?env(?: -u \w+| -[\w=-]+| \w+=[^\s;&|]{0,200}){0,16}"
-    r"|(?:export|declare|typeset)(?: -[px]+)?|(?<!\w\()set)(?: +[12&]>| *[|>)`])",
+    r"|(?:export|declare|typeset)(?: -[px]+)?|(?<!\w\()set)"
+    r"""(?:[ \t]+[12]>|[ \t]*(?:[|>)`;&#]|$)|["'][ \t]*[|>])""",
     re.MULTILINE,
 )
-"""A computed name, or a command that passes on the whole environment."""
+"""A command that prints the whole environment."""
+_CAPTURE: Final = re.compile(r"[|>)`]")
+"""A pipe, redirection or substitution. Through a group, a function or `exec`, it can apply to any line of a script."""
 
 
 def find_expression_paths(expression: Expression) -> Iterator[str]:
@@ -77,7 +81,12 @@ def find_program_paths(text: str) -> set[str]:
 
 def find_script_paths(text: str) -> set[str]:
     """Like `find_program_paths`, for a step's own text. Every bundled action computes names such as `GITHUB_OUTPUT`."""
-    return find_program_paths(text) | ({"github"} if _ANY_VARIABLE.search(text) else set[str]())
+    paths = set[str]()
+    for form in {text, text.replace("\\\n", "")}:  # a backslash continues a command, but not a comment
+        paths |= find_program_paths(form)
+        if _COMPUTED_NAME.search(form) or (_LISTING.search(form) and _CAPTURE.search(form)):
+            paths.add("github")
+    return paths
 
 
 def resolve_path(contexts: Mapping[str, Json], path: str) -> Json:

@@ -375,6 +375,8 @@ async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, c
         *("git status -uno | grep main", "git status 2>&1 | grep main", "git status --show-stash > info"),
         *("/usr/bin/env | sort", "env 2>&1 | sort", "env -u HOME > info", 'sh -c "env > info"', "sudo -E env | sort"),
         *("export -p > info", "declare -x | sort", "set | grep main", "printenv --null > info"),
+        *("env \\\n  | sort", "git status \\\n  --branch", "env\t| sort", "sh -c 'env' | sort", "exec > info\nenv"),
+        *("{ env; } | sort", "{\n  env # all\n  date\n} > info", "all=$(\n  printenv\n)", "(env && date) > info"),
         pytest.param("git -" * 10_000, id="too many calls to search"),
     ],
 )
@@ -392,6 +394,8 @@ def test_other_ways_to_read_the_ref(script: str) -> None:
         "git status -s | wc -l; git status -uno --short > changes; git diff HEAD; (set -e); export A=1 > /dev/null",
         "#!/usr/bin/env bash\nenv -u GITHUB_EVENT_PATH pnpm test | tee log",
         "groups = defaultdict(set)",
+        *("env", "date\nprintenv\n", "env \\\n  A=1 \\\n  make | tee log", "set -e\nexport A=1\nmake | tee log"),
+        "#!/usr/bin/env bash\npython -m venv env\nmake > log",
         "env A=1 make | tee log; go env | sort; cat .env >> $GITHUB_ENV",
         pytest.param("git " + '-c "--a" ' * 1000 + " " * 100_000, id="long"),
     ],
