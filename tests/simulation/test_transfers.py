@@ -249,6 +249,23 @@ def test_jobs_share_one_download_without_a_nearby_backup(passes_files: None, fau
     assert sum(swarm.medium.served_bytes["laptop", name] for name in "abc") < 1.3 * len(TREE)
 
 
+@pytest.mark.parametrize("build", ["build", "build-cache"])
+@pytest.mark.parametrize("absent", ["a", "b", "ab"])
+def test_returning_member_makes_a_backup_only_if_there_is_none(passes_files: None, build: str, absent: str) -> None:
+    members = [Member("founder", labels=SERVER), Member("a"), Member("b")]
+    faults = [Crash(name, 5.0, 65.0 + 10 * index) for index, name in enumerate(absent)]
+    swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0, longest_s=1.0)), members, faults)
+
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(55.0)
+        op = independent_submit(swarm.blob("founder"), 1)
+        swarm.submit("founder", replace(op, tasks=(TaskSpec(build, build, (), ("server",)),)))
+        await swarm.until(110.0)
+
+    swarm.run(scenario)
+    assert sorted(round(count_copies(swarm, receiver=name)) for name in "ab") == [0, 1]
+
+
 def simulate_later_runs(
     monkeypatch: pytest.MonkeyPatch, kind: str, delays_s: dict[str, float], faults: Sequence[Fault] = ()
 ) -> tuple[Swarm, dict[str, float]]:

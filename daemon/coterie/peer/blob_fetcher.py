@@ -49,6 +49,7 @@ class _Prefetch(NamedTuple):
     member: PeerId | None
     upstream: tuple[PeerId, ...]
     is_backup: bool
+    queued_at: float
 
 
 class BlobFetcher:
@@ -127,7 +128,7 @@ class BlobFetcher:
         """
         for cid in blobs:
             if not self._blobs.has(cid) and self._blobs.get_removal(cid) is None:
-                item = _Prefetch(cid, tuple(sources), member, tuple(upstream), is_backup)
+                item = _Prefetch(cid, tuple(sources), member, tuple(upstream), is_backup, trio.current_time())
                 try:
                     self._send_channel.send_nowait(item)
                 except trio.WouldBlock:
@@ -153,12 +154,13 @@ class BlobFetcher:
         Raise TryLater if no reachable peer has a blob or the transfer stalls, QuotaExceeded if the member's quota is
         used up, and UserError on a disk error.
         """
-        started_at = trio.current_time()
+        waited_s = 0.0  # excludes the transfers, so that a long one also survives a restart of its source
         with trio.move_on_after(STALL_TIMEOUT_S) as stall_timeout:
             self._stall_timeouts.add(stall_timeout)
             try:
                 for cid in blobs:
                     while not await self._ensure_present(cid, tuple(sources), member, size_bytes):
+                        started_at = trio.current_time() - waited_s
                         if not await self._wait_for_reconnect(sources, started_at, return_s):
                             hint = "try again when more peers are connected"
                             removal = self._blobs.get_removal(cid)
@@ -168,6 +170,7 @@ class BlobFetcher:
                                 else f", which was evicted from this machine {format_removal(removal)}"
                             )
                             raise TryLater(f"no reachable peer has blob {cid}{eviction_detail}", hint)
+                        waited_s = trio.current_time() - started_at
             finally:
                 self._stall_timeouts.remove(stall_timeout)
         if stall_timeout.cancelled_caught:
@@ -179,8 +182,10 @@ class BlobFetcher:
         """Wait for a disconnected peer to reconnect. Return False on timeout or if there is no peer to wait for."""
         disconnected = self._find_disconnected(self._members()) if return_s else set[PeerId]()
         rejoining = {peer for peer in self._find_disconnected(sources) if self._is_alive(peer)}
-        awaited = disconnected | rejoining
         deadline = started_at + max(return_s, REJOIN_S_MAX if rejoining else 0.0)
+        return await self._wait_for_any(disconnected | rejoining, deadline)
+
+    async def _wait_for_any(self, awaited: set[PeerId], deadline: float) -> bool:
         while awaited and trio.current_time() < deadline:
             await trio.sleep(CONNECTION_POLL_S)  # the network has no notification for new connections
             if awaited & self._network.connected():
@@ -197,9 +202,9 @@ class BlobFetcher:
                 nursery.start_soon(self._process_queue)
 
     async def _process_queue(self) -> None:
-        async for cid, sources, member, upstream, is_backup in self._receive_channel.clone():
+        async for cid, sources, member, upstream, is_backup, queued_at in self._receive_channel.clone():
             try:
-                if is_backup and await self._is_stored_by_any(cid, upstream):
+                if is_backup and await self._is_stored_by_any(cid, upstream, queued_at + REJOIN_S_MAX):
                     continue
                 if not await self._ensure_present(cid, sources, member):
                     log.debug("blob not replicated: no reachable peer has it", blob=cid)
@@ -214,14 +219,21 @@ class BlobFetcher:
             finally:
                 self._queued.pop(cid, None)
 
-    async def _is_stored_by_any(self, cid: Cid, peers: Iterable[PeerId]) -> bool:
+    async def _is_stored_by_any(self, cid: Cid, peers: Sequence[PeerId], connect_deadline: float) -> bool:
+        """A machine that returns learns of a blob from the first member that it reaches, so wait for the others."""
         with trio.move_on_after(UPSTREAM_WAIT_S_MAX):
-            for peer in peers:
-                if await wait_until_stored(self._network, peer, AwaitRequest(cid)):
-                    return True
+            while peers:
+                disconnected = self._find_disconnected(peers)
+                for peer in peers:
+                    is_online = peer not in disconnected or self._is_alive(peer)
+                    if is_online and await wait_until_stored(self._network, peer, AwaitRequest(cid)):
+                        return True
+                peers = sorted(disconnected) if await self._wait_for_any(disconnected, connect_deadline) else ()
         return False
 
     async def _select_nearby(self, download: BlobDownload, size_bytes: int) -> Upstream | None:
+        if 0 < size_bytes < 2 * download.position:  # a nearby member may have to start from the beginning
+            return None
         connected = self._network.connected()
         if (item := self._queued.get(download.cid)) is not None and item.upstream:
             peers = [peer for peer in item.upstream if peer in connected]

@@ -122,7 +122,7 @@ class Decisions:
         released = self._response_buffer.add(reaction.received, reaction.touched - immediate)
         reaction.received, reaction.touched = [], immediate | released.touched
         for event in released.events:
-            reaction.effects += self._blob_copies.plan_fetches(event, old=True)
+            reaction.effects += self._blob_copies.plan_fetches(event, reaction.now.wall_ms, old=True)
 
     def release(self, reaction: Reaction) -> None:
         """Release the buffered events after the sync response is complete."""
@@ -136,7 +136,7 @@ class Decisions:
         for (
             event
         ) in reaction.received:  # after all are applied: a run's results may arrive together with its submission
-            reaction.effects += self._blob_copies.plan_fetches(event)
+            reaction.effects += self._blob_copies.plan_fetches(event, reaction.now.wall_ms)
 
     def defer(self, touched: set[Touched]) -> None:
         """Add changes to the backlog."""

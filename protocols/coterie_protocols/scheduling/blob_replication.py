@@ -8,6 +8,7 @@ from typing import Final
 
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import Done, Register, Submit, get_referenced_blobs
+from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -21,6 +22,8 @@ from coterie_protocols.sync.messages import DISK
 
 POSSIBLE_HOLDERS_MAX: Final = 8
 """The number of members that are asked for their copy before a backup is made."""
+LATE_RESULT_MS: Final = 5_000
+"""An older result may date from this peer's absence, in which case another member has made the backup."""
 
 
 def rank_downloaders(blob: Cid, peers: Iterable[PeerId]) -> list[PeerId]:
@@ -64,7 +67,11 @@ def _rank_replica_holders(candidates: Candidates, result: Header, submitter: Pee
     online.discard(result.author)
     first = [submitter] if submitter in online and not is_cache else []
     workers = [peer for peer in online if peer not in first and authority.has_role(peer, "work")]
-    return [*first, *rank(hashlib.sha256(result.cid.encode()).digest(), workers)]
+    return [*first, *_rank_by_result(result, workers)]
+
+
+def _rank_by_result(result: Header, peers: Iterable[PeerId]) -> list[PeerId]:
+    return rank(hashlib.sha256(result.cid.encode()).digest(), peers)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +80,7 @@ class BlobReplication:
 
     candidates: Candidates
 
-    def plan_fetches(self, event: Event, *, old: bool = False) -> Iterator[FetchBlobs]:
+    def plan_fetches(self, event: Event, now_ms: int, *, old: bool = False) -> Iterator[FetchBlobs]:
         """Yield the blob fetches that another member's event requires.
 
         A peer with the `work` role replicates the plans of unfinished runs, and every peer the registered workflows. If
@@ -107,6 +114,9 @@ class BlobReplication:
                     submitter = run.submission.header.author
                     blobs = self._select_result_blobs(event, op, submitter, old=old)
                     member = author if submitter == me else submitter
+                    if blobs and submitter != me and now_ms - event.header.time_ms > LATE_RESULT_MS:
+                        yield from self._plan_late_backup(event.header, op, blobs, submitter)
+                        continue
             if blobs:
                 yield FetchBlobs(blobs, (author,), member)
 
@@ -122,6 +132,22 @@ class BlobReplication:
         else:
             is_large = any(item.blob == op.source for item in op.large_inputs)
             yield FetchBlobs((op.source,), (submitter,), submitter, upstream if is_large else ())
+
+    def _plan_late_backup(
+        self, result: Header, op: Done, blobs: tuple[Cid, ...], submitter: PeerId
+    ) -> Iterator[FetchBlobs]:
+        """Fetch each large blob only if no other member has a backup. Asking takes longer than fetching a small one."""
+        sizes = {file.blob: file.size_bytes for file in (*op.artifacts, *op.caches)}
+        large = tuple(blob for blob in blobs if sizes.get(blob, 0) >= LARGE_INPUT_BYTES)
+        if small := tuple(blob for blob in blobs if blob not in large):
+            yield FetchBlobs(small, (result.author,), submitter)
+        if large:
+            # A peer that has just returned may still consider the holder offline.
+            me, authority, presence = self.candidates.me, self.candidates.state.authority, self.candidates.presence
+            ranking = _rank_by_result(result, (peer for peer in authority.members if authority.has_role(peer, "work")))
+            others = dict.fromkeys((submitter, *ranking) if op.artifacts else ranking)
+            holders = sorted((peer for peer in others if peer not in (me, result.author)), key=presence.is_offline)
+            yield FetchBlobs(large, (result.author,), submitter, tuple(holders[:POSSIBLE_HOLDERS_MAX]), is_backup=True)
 
     def _select_result_blobs(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
         """Select the blobs of a result that this peer replicates."""

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -225,6 +226,50 @@ async def test_waits_for_a_briefly_disconnected_member(harness: Harness, autojum
         assert harness.network.fetches == [SECOND, THIRD]
         harness.network.connected_peers = {FIRST, SECOND, THIRD}
     assert harness.files.blob(CID) == DATA
+
+
+async def test_long_download_survives_a_restart_of_its_source(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.held, harness.stores.pause_s = {FIRST: {CID: DATA}}, 40.0
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(partial(harness.copies.require, (CID,), (), return_s=30))
+        await trio.sleep(39)
+        harness.stores.interrupting = harness.stores.unresumable = {FIRST}
+        harness.network.connected_peers = {SECOND, THIRD}
+        await trio.sleep(20)
+        harness.stores.interrupting.clear()
+        harness.network.connected_peers.add(FIRST)
+    assert harness.files.blob(CID) == DATA
+
+
+@pytest.mark.parametrize("connects", [True, False])
+async def test_backup_waits_for_a_possible_holder_to_connect(
+    harness: Harness, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, connects: bool
+) -> None:
+    async def confirm_if_connected(network, peer, request) -> bool:
+        return peer in network.connected()
+
+    monkeypatch.setattr("coterie.peer.blob_fetcher.wait_until_stored", confirm_if_connected)
+    harness.stores.held, harness.network.connected_peers = {FIRST: {CID: DATA}}, {FIRST}
+    harness.copies.prefetch((CID,), (FIRST,), upstream=(SECOND,), is_backup=True)
+    with trio.move_on_after(REJOIN_S_MAX + 1):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(harness.copies.run)
+            await trio.sleep(2)
+            if connects:
+                harness.network.connected_peers.add(SECOND)
+    assert harness.files.has(CID) != connects
+
+
+@pytest.mark.parametrize(("position", "shares"), [(10, True), (90, False)])
+async def test_nearly_complete_download_does_not_wait_for_a_nearby_member(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, position: int, shares: bool
+) -> None:
+    search = AsyncMock(return_value=None)
+    monkeypatch.setattr("coterie.peer.blob_fetcher.find_possible_downloaders", search)
+    monkeypatch.setattr(MemoryFiles, "get_partial_size", lambda self, cid: position)
+    monkeypatch.setattr(BlobFetcher, "_receive", AsyncMock())
+    await harness.copies.require((CID,), (), size_bytes=100)
+    assert search.called == shares
 
 
 async def test_wait_for_a_disconnected_member_times_out(harness: Harness, autojump_clock: MockClock) -> None:
