@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.ops import Done, Register, Submit, get_referenced_blobs
+from coterie_protocols.clock.ops import Artifact, Cache, Done, Register, Submit, get_referenced_blobs
 from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import Cid
@@ -137,7 +137,8 @@ class BlobReplication:
         self, result: Header, op: Done, blobs: tuple[Cid, ...], submitter: PeerId
     ) -> Iterator[FetchBlobs]:
         """Fetch each large blob only if no other member has a backup. Asking takes longer than fetching a small one."""
-        sizes = {file.blob: file.size_bytes for file in (*op.artifacts, *op.caches)}
+        files: tuple[Artifact | Cache, ...] = (*op.artifacts, *op.caches)
+        sizes = {file.blob: file.size_bytes for file in files}
         large = tuple(blob for blob in blobs if sizes.get(blob, 0) >= LARGE_INPUT_BYTES)
         if small := tuple(blob for blob in blobs if blob not in large):
             yield FetchBlobs(small, (result.author,), submitter)
