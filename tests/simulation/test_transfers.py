@@ -267,7 +267,11 @@ def test_returning_member_makes_a_backup_only_if_there_is_none(passes_files: Non
 
 
 def simulate_later_runs(
-    monkeypatch: pytest.MonkeyPatch, kind: str, delays_s: dict[str, float], faults: Sequence[Fault] = ()
+    monkeypatch: pytest.MonkeyPatch,
+    kind: str,
+    delays_s: dict[str, float],
+    faults: Sequence[Fault] = (),
+    latency_s: float = 0.05,
 ) -> tuple[Swarm, dict[str, float]]:
     """Read a file that only distant members have, in one run per reader. Also return how long each fetch took."""
     run, builds, took_s = FakeRunner.run, [], {}
@@ -300,7 +304,7 @@ def simulate_later_runs(
 
     monkeypatch.setattr(BlobReplication, "_select_result_blobs", select_on_founder)
     members = [Member(name, labels=frozenset({name})) for name in ("founder", "laptop", *"abc")]
-    links = [replace(slow_link(name), extra_s=0.05) for name in ("founder", "laptop")]
+    links = [replace(slow_link(name), extra_s=latency_s) for name in ("founder", "laptop")]
     swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0, longest_s=1.0)), members, [*links, *faults])
 
     async def scenario(swarm: Swarm) -> None:
@@ -324,6 +328,16 @@ def test_runs_share_one_download_of_an_earlier_file(monkeypatch: pytest.MonkeyPa
     swarm, took_s = simulate_later_runs(monkeypatch, kind, dict(zip("abc", delays_s, strict=True)))
     assert count_distant_copies(swarm) < 1.3
     assert all(took_s[name] < COPY_S + 4 for name in "abc")
+
+
+@pytest.mark.parametrize("delays_s", [(0, 0, 0), (0, 5, 10)], ids=str)
+def test_download_over_a_slow_link_with_low_latency_is_shared(monkeypatch: pytest.MonkeyPatch, delays_s) -> None:
+    swarm, took_s = simulate_later_runs(monkeypatch, "cache", dict(zip("abc", delays_s, strict=True)), latency_s=0.0)
+    sent = (sum(swarm.medium.served_bytes[holder, name] for name in "abc") for holder in ("founder", "laptop"))
+    samples, download = sorted(size / len(TREE) for size in sent)
+    assert download < 1.3
+    assert samples < 0.3  # all that the other holder sends over its own link
+    assert len(took_s) == 3
 
 
 def test_download_from_the_backup_is_shared(monkeypatch: pytest.MonkeyPatch) -> None:

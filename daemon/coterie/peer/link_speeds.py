@@ -63,6 +63,9 @@ class LinkSpeeds:
         """Return whether a peer is about as fast as a local network."""
         return NEARER_FACTOR * self.estimate(peer) >= LOCAL_BYTES_PER_S
 
+    def has_local_latency(self, peer: PeerId) -> bool:
+        return self._assume(peer) == LOCAL_BYTES_PER_S
+
     def _assume(self, peer: PeerId) -> float:
         rtt_s = self._get_rtt_s(peer) or UNKNOWN_RTT_S
         return LOCAL_BYTES_PER_S if rtt_s <= LOCAL_RTT_S_MAX else BYTES_PER_ROUND_TRIP / rtt_s
