@@ -28,6 +28,7 @@ from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import fit_to_limits
 from coterie_protocols.clock.ops import Cache, Done
 from coterie_protocols.clock.reuse import ReuseRecord
+from coterie_protocols.errors import UserError
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.reruns import to_task_result
 from coterie_protocols.scheduling.reuse import find_run_obstacle
@@ -322,6 +323,40 @@ async def test_caches(machine: Machine) -> None:
     other_content = replace(on_main, blob=machine.blobs.put(b"other"))
     assert "cannot restore" in await machine.explain(inputs.merged(caches=(saved, other_content)))
     assert await machine.explain(inputs.merged(caches=(on_main,))) == "reused"
+
+
+SAVE_CACHE = "- uses: actions/cache@v4\n  with: {path: deps, key: k}"
+
+
+async def test_a_job_that_failed_to_save_a_cache_runs_again(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(self, path):
+        raise UserError("the quota is used up")
+
+    monkeypatch.setattr("coterie.peer.artifact_store.BlobArtifactStore.put_file", fail)
+    assert not (await machine.provide(inputs := build(f"{SAVE_CACHE}\n- run: echo 1 > deps"))).caches
+    assert "failed to save a cache" in await machine.explain(inputs.merged())
+
+
+async def test_a_cache_without_files_does_not_prevent_reuse(machine: Machine) -> None:
+    assert not (await machine.provide(inputs := build(SAVE_CACHE))).caches
+    assert await machine.explain(inputs.merged()) == "reused"
+
+
+@pytest.mark.needs_tool("node")
+@pytest.mark.parametrize("commits", [False, True])
+async def test_a_cache_that_the_toolkit_reserves(machine: Machine, tmp_path: Path, commits: bool) -> None:
+    script = """const {ACTIONS_CACHE_URL: url, ACTIONS_RUNTIME_TOKEN: token} = process.env;
+    const headers = {authorization: `Bearer ${token}`, connection: "close", "content-range": "bytes 0-0/*"};
+    const send = (method, path, body) => fetch(`${url}_apis/artifactcache/caches${path}`, {method, headers, body});
+    send("POST", "", '{"key": "k", "version": "1"}').then((it) => it.json()).then(async ({cacheId}) => {
+      await send("PATCH", `/${cacheId}`, "x");
+      if (COMMITS) await send("POST", `/${cacheId}`, '{"size": 1}');
+    });""".replace("COMMITS", str(int(commits)))
+    action = WorkTree.create(tmp_path / "mirrors/acme/action")
+    action.commit({"action.yml": "runs: {using: node16, main: a.js}", "a.js": script})
+    settings = replace(SETTINGS, actions=ActionSources(mirrors=tmp_path / "mirrors"))
+    await machine.provide(inputs := replace(build("- uses: acme/action@main"), settings=settings))
+    assert ("lacks a cache" if commits else "failed to save a cache") in await machine.explain(inputs.merged())
 
 
 async def test_a_cache_counts_only_under_the_key_that_was_found(machine: Machine) -> None:

@@ -146,10 +146,12 @@ async def _pack(call: ActionCall, key: str) -> bool:
     if await is_cache_available(call.store, Cache(key, version, scope, Cid(""), 0)):
         call.write(f"Failed to save: Unable to reserve cache with key {key}, another job may be creating this cache.")
         return False
+    call.trace.unfinished_saves.add((key, version))
     archive_name = generate_file_name("cache")
     out = call.exchange.get_path(archive_name)
     response = await run_helper(call, "cache.pack", patterns="\n".join(paths), out=out, compression=compression)
     if not get_response_int(response, "paths"):
+        call.trace.unfinished_saves.discard((key, version))  # an identical job would save nothing either
         raise ActionFailed(
             "Path Validation Error: Path(s) specified in the action for caching do(es) not exist, "
             "hence no cache is being saved."

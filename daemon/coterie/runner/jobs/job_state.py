@@ -318,6 +318,7 @@ class GuardedArtifactStore:
         self._reject_secret("the cache key", cache.key)
         self._trace.saved.append(cache)
         self._store.add_cache(cache)
+        self._trace.unfinished_saves.discard((cache.key, cache.version))
 
     def put_file(self, path: Path) -> Cid:
         return self._store.put_file(path)

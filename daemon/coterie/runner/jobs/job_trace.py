@@ -61,6 +61,8 @@ class JobTrace:
     restored: set[Cache] = field(default_factory=set[Cache])
     lookups: list[CacheLookup] = field(default_factory=list[CacheLookup])
     saved: list[Cache] = field(default_factory=list[Cache])
+    unfinished_saves: set[tuple[str, str]] = field(default_factory=set[tuple[str, str]])
+    """The key and version of each cache that the job has begun to save, but has not stored."""
     obstacle: str = ""
     _has_run_program: bool = False
     _is_tainted: bool = False

@@ -130,6 +130,8 @@ def _build_record(
     inputs = {name: digest_input(value) for name, value in values.items()} | dict(demand.inputs)
     scopes, masker = get_cache_scopes(request.config.submission), request.config.masker
     restored = tuple(sorted({digest_cache(cache) for cache in trace.restored if cache.scope in scopes}))
+    if trace.unfinished_saves and "save" in request.cache_access:
+        trace.block("it failed to save a cache")
     if max(len(inputs), len(restored)) > ITEMS_MAX or max(map(len, inputs)) > TEXT_CHARS_MAX:
         trace.block("it has too many inputs")
     if any(map(masker.reveals_secret, inputs)):

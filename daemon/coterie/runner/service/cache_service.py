@@ -80,6 +80,7 @@ class CacheService:
             await trio.to_thread.run_sync(self._pack.finish, self._used)
             pack = Cache(secrets.token_hex(16), VERSION, self._scopes[0], Cid(""), 0)
             await self._store_file(pack, self._pack.path)
+            self._trace.unfinished_saves -= {(cache.key, cache.version) for cache in self._pack.entries}
         for cache, part in individual:
             file = part.path.with_name("alone")
             await trio.to_thread.run_sync(copy_part, part, file)
@@ -166,6 +167,7 @@ class CacheService:
         ):
             message = "cache entry with the same key, version, and scope already exists"
             raise ToolkitHttpError(409, "already_exists", message)
+        self._trace.unfinished_saves.add((target.key, target.version))
         self._uploads[key], url = self._storage.create_upload()
         return url
 
