@@ -193,3 +193,17 @@ def test_wildcards_agree_with_an_equivalent_regex(pattern: str, name: str) -> No
     plain = pattern.replace("*", "[^/]*").replace("?", "[^/]")
     assume("**" not in pattern)
     assert FilePatterns(pattern, "/w", "/home").matches(f"/w/{name}") == bool(re.fullmatch(plain, name))
+
+
+def test_inaccessible_search_path_is_not_treated_as_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def deny(path: str) -> None:
+        raise PermissionError(path)
+
+    (tmp_path / "file").touch()
+    assert not list(FilePatterns("missing\nfile/child", str(tmp_path), "/").find())
+    patterns = FilePatterns("locked/file", str(tmp_path), "/")
+    with monkeypatch.context() as patch:
+        patch.setattr("os.lstat", deny)  # modes do not restrict root
+        assert not list(patterns.find(within="/elsewhere"))
+        with pytest.raises(PermissionError, match="locked/file"):
+            list(patterns.find(follow=False))

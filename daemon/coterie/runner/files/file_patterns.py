@@ -73,7 +73,7 @@ class FilePatterns:
         With `follow`, symlinks are followed, broken ones are skipped, and a cycle is traversed once. With `within`,
         nothing outside that directory is visited. Raise OSError if a path cannot be read.
         """
-        stack = [(path, tuple[str, ...]()) for path in reversed(self.search_paths) if os.path.lexists(path)]
+        stack = [(path, tuple[str, ...]()) for path in reversed(self.search_paths) if _may_exist(path)]
         while stack:
             path, ancestors = stack.pop()
             if within is not None and not _is_related(path, within):
@@ -115,6 +115,15 @@ class FilePatterns:
 
 def _is_related(path: str, within: str) -> bool:
     return f"{path}/".startswith(f"{within}/") or f"{within}/".startswith(f"{path.rstrip('/')}/")
+
+
+def _may_exist(path: str) -> bool:
+    """Like `os.path.lexists`, but true if access is denied, so that the search reports the error as on GitHub."""
+    try:
+        os.lstat(path)
+    except (OSError, ValueError) as error:
+        return isinstance(error, PermissionError)
+    return True
 
 
 def _stat(path: str, follow: bool) -> os.stat_result | None:
