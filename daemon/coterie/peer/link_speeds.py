@@ -55,9 +55,16 @@ class LinkSpeeds:
         return max(self.estimate(peer), self._assume(peer))
 
     def find_nearer(self, peers: Iterable[PeerId], than: PeerId) -> list[PeerId]:
-        """Return the peers that are much faster than `than`, fastest first."""
-        speed_min = NEARER_FACTOR * self.estimate(than)
-        return sorted((peer for peer in peers if self.estimate(peer) >= speed_min), key=self.estimate, reverse=True)
+        """Return the peers that are much faster than `than`, or as fast with much less latency, fastest first.
+
+        A download from a nearby member with a busy CPU understates the speed of its link.
+        """
+
+        def is_nearer(peer: PeerId) -> bool:
+            factor = 1.0 if self._assume(peer) >= NEARER_FACTOR * self._assume(than) else NEARER_FACTOR
+            return self.estimate(peer) >= factor * self.estimate(than)
+
+        return sorted(filter(is_nearer, peers), key=self.estimate, reverse=True)
 
     def is_local(self, peer: PeerId) -> bool:
         """Return whether a peer is about as fast as a local network."""

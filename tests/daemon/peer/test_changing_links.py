@@ -11,6 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.link_speeds import LinkSpeeds
 from coterie.ports.network import Unreachable
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
@@ -128,3 +129,10 @@ async def test_frozen_origin_is_not_blamed_on_the_nearby_member(
     links = Links(speeds, {0: 20}, near_download=speeds)
     await links.time_fetch()
     assert links.sent[ORIGIN] < len(DATA) / 10
+
+
+@pytest.mark.parametrize(("measured_mb_per_s", "nearer"), [(2.5, [NEAR]), (0.5, [])], ids=["busy", "congested"])
+async def test_member_with_low_latency_is_nearer_unless_it_is_slower(measured_mb_per_s: float, nearer) -> None:
+    speeds = LinkSpeeds(RTT_S.get)
+    speeds.record(NEAR, measured_mb_per_s * MB)
+    assert speeds.find_nearer(RTT_S, ORIGIN) == nearer
