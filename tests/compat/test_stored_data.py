@@ -21,7 +21,10 @@ SECOND_FORMAT = [path for path in RELEASES if path not in FIRST_FORMAT]
 """Data from 0.2.0 and later, which adds environments, tasks and repositories."""
 THIRD_FORMAT = [path for path in SECOND_FORMAT if path.name != "data-49ce020.tgz"]
 """Data from 0.3.0 and later, which adds voters, final results, shared secrets and added repositories."""
+FOURTH_FORMAT = [path for path in THIRD_FORMAT if path.name != "data-c6ffc08.tgz"]
+"""Data from 0.4.0 and later, which adds test reports, reused results, deployments and OpenID Connect keys."""
 ORIGINAL_DIR = "/tmp/coterie-compat"
+KEY_SET = ".well-known/jwks.json"
 OFFLINE_SETTINGS = {
     "public_network": False,
     "local_discovery": False,
@@ -38,6 +41,7 @@ def format_release_id(path):
 first_format = pytest.mark.parametrize("stored", FIRST_FORMAT, ids=format_release_id, indirect=True)
 second_format = pytest.mark.parametrize("stored", SECOND_FORMAT, ids=format_release_id, indirect=True)
 third_format = pytest.mark.parametrize("stored", THIRD_FORMAT, ids=format_release_id, indirect=True)
+fourth_format = pytest.mark.parametrize("stored", FOURTH_FORMAT, ids=format_release_id, indirect=True)
 
 
 @pytest.fixture(params=RELEASES, ids=format_release_id)
@@ -131,7 +135,7 @@ def test_final_results_voters_and_shared_secrets_are_preserved(stored):
     with kill_on_exit(a, b):
         a.start().wait_until_ready()
         b.start().wait_until_ready()
-        [shipment] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"]
+        *_, shipment = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"]
         status = query(a, f"workflow status {shipment}")
         assert (status["status"], status["finality"]) == ("success", "final")
         assert output_contains(a, "number 1 fence", "workflow", "logs", shipment)
@@ -145,16 +149,40 @@ def test_final_results_voters_and_shared_secrets_are_preserved(stored):
 
 @third_format
 def test_added_repository_keeps_its_secret_and_run_numbers(stored):
+    def list_shipments():
+        return {run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"}
+
     a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
     with kill_on_exit(a):
         a.start().wait_until_ready()
-        old_runs = {run["run"] for run in a.client.runs(50)["runs"]}
+        old_runs = list_shipments()
         git = ["git", "-C", stored / "shop", "-c", "user.name=x", "-c", "user.email=x@example.com"]
-        for arguments in (["commit", "--allow-empty", "-m", "third"], ["push", stored / "shop.git", "main"]):
+        for arguments in (["commit", "--allow-empty", "-m", "next"], ["push", stored / "shop.git", "main"]):
             subprocess.run([*git, *arguments], env=make_isolated_env(stored / "home"), capture_output=True, check=True)
-        [new_run] = until(lambda: {run["run"] for run in a.client.runs(50)["runs"]} - old_runs, bool, 90)
+        [new_run] = until(lambda: list_shipments() - old_runs, bool, 90)
         assert a.wait_until_finished(new_run, 60)["status"] == "success"  # its only step checks the value of the secret
-        assert output_contains(a, "number 2 fence", "workflow", "logs", new_run)
+        number = 4 if (stored / "fourth-format").exists() else 2
+        assert output_contains(a, f"number {number} fence", "workflow", "logs", new_run)
+
+
+@fourth_format
+def test_failed_tests_reused_results_deployments_and_issuer_keys_are_preserved(stored):
+    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
+    with kill_on_exit(a):
+        a.start().wait_until_ready()
+        checked = next(run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "checked")
+        assert output_contains(a, "kept_test", "workflow", "status", checked)
+        assert [job["reuse"] for job in query(a, f"workflow status {checked}")["jobs"]].count("reused") == 1
+        assert any(repository["reuses_results"] for repository in query(a, "repository list")["repositories"])
+        assert output_contains(a, "staging", "list", "--deployments", "--repository", "shop")
+
+        export = until(
+            lambda: a.run_command("oidc", "--export", str(stored / "again")),
+            lambda result: result.code != os.EX_TEMPFAIL,
+            30,
+        )
+        assert export.code == 0, export.stderr
+        assert (stored / "again" / KEY_SET).read_bytes() == (stored / "public" / KEY_SET).read_bytes()
 
 
 @first_format  # later releases already have a retention policy
