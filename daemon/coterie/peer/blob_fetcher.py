@@ -82,7 +82,8 @@ class BlobFetcher:
         """The unfinished background fetches, except for backups."""
         self._speeds = LinkSpeeds(network.get_rtt_s)
         self._announced_plans = BoundedCache[Cid, bytes](ANNOUNCED_PLANS_MAX)
-        self._stall_timeouts: set[trio.CancelScope] = set()
+        self._stall_timeouts: dict[trio.CancelScope, Cid] = {}
+        """The blob for which each `require` is waiting."""
         self._next_warning_at = float("-inf")
 
     def estimate_missing_bytes(self, cid: Cid, size_bytes: int | None = None) -> int | None:
@@ -156,9 +157,9 @@ class BlobFetcher:
         """
         waited_s = 0.0  # excludes the transfers, so that a long one also survives a restart of its source
         with trio.move_on_after(STALL_TIMEOUT_S) as stall_timeout:
-            self._stall_timeouts.add(stall_timeout)
             try:
                 for cid in blobs:
+                    self._stall_timeouts[stall_timeout] = cid
                     while not await self._ensure_present(cid, tuple(sources), member, size_bytes):
                         started_at = trio.current_time() - waited_s
                         if not await self._wait_for_reconnect(sources, started_at, return_s):
@@ -172,7 +173,7 @@ class BlobFetcher:
                             raise TryLater(f"no reachable peer has blob {cid}{eviction_detail}", hint)
                         waited_s = trio.current_time() - started_at
             finally:
-                self._stall_timeouts.remove(stall_timeout)
+                self._stall_timeouts.pop(stall_timeout, None)
         if stall_timeout.cancelled_caught:
             raise TryLater(
                 f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
@@ -241,9 +242,9 @@ class BlobFetcher:
         peers = [peer for peer in self._members() if peer in connected]
         return await find_possible_downloaders(self._network, self._speeds, download.cid, size_bytes, peers)
 
-    def _record_upstream_progress(self, fetch: ActiveFetch, missing_bytes: int) -> None:
-        fetch.upstream_missing_bytes = missing_bytes
-        self._reset_stall_timeouts()
+    def _record_upstream_progress(self, cid: Cid, missing_bytes: int) -> None:
+        self._fetching[cid].upstream_missing_bytes = missing_bytes
+        self._reset_stall_timeouts(cid)
 
     def _get_download(self, cid: Cid) -> BlobDownload | None:
         return self._fetching[cid].download if cid in self._fetching else None
@@ -291,7 +292,7 @@ class BlobFetcher:
         fetch = self._fetching[cid]
         fetch.download = download
         if nearby := await self._select_nearby(download, size_bytes):
-            on_report = partial(self._record_upstream_progress, fetch)
+            on_report = partial(self._record_upstream_progress, cid)
             peers = await NearbyCopy(self._network, self._speeds, cid, nearby, on_report).wait(peers)
             fetch.upstream_missing_bytes = None
         try:
@@ -333,24 +334,25 @@ class BlobFetcher:
             with self.quotas.open_reservation(member) as reservation:
                 if offset:
                     reservation.add(offset)
-                async with aclosing(chunks), aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
-                    await self._blobs.receive(cid, tracked_chunks, offset)
+                async with aclosing(chunks), aclosing(self._track_progress(cid, chunks, reservation)) as tracked:
+                    await self._blobs.receive(cid, tracked, offset)
                 reservation.commit(cid)
         finally:
             self.quotas.charge_partial(self._blobs, cid, member)
 
     async def _track_progress(
-        self, chunks: AsyncIterator[bytes], reservation: QuotaReservation
+        self, cid: Cid, chunks: AsyncIterator[bytes], reservation: QuotaReservation
     ) -> AsyncGenerator[bytes]:
-        """Yield the chunks, reserving quota for each and resetting the stall timeouts."""
+        """Yield the chunks, reserving quota for each and resetting the blob's stall timeouts."""
         async for chunk in chunks:
             reservation.add(len(chunk))
-            self._reset_stall_timeouts()
+            self._reset_stall_timeouts(cid)
             yield chunk
 
-    def _reset_stall_timeouts(self) -> None:
-        for stall_timeout in self._stall_timeouts:
-            stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
+    def _reset_stall_timeouts(self, cid: Cid) -> None:
+        for stall_timeout, awaited in self._stall_timeouts.items():
+            if awaited == cid:
+                stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
 
 
 async def _yield_once(content: bytes) -> AsyncGenerator[bytes]:

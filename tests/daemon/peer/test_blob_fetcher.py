@@ -293,6 +293,35 @@ async def test_stalled_source_times_out(harness: Harness, autojump_clock: MockCl
     await harness.copies.require((CID,), (FIRST,))
 
 
+async def test_another_transfer_does_not_delay_the_stall_timeout(harness: Harness, autojump_clock: MockClock) -> None:
+    @asynccontextmanager
+    async def respond(peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
+        if decode_request_untrusted(request) == BlobRequest(CID):
+            await trio.sleep_forever()
+        async with harness.stores.respond(peer, request) as chunks:
+            yield chunks
+
+    other = b"an unrelated artifact"
+    harness.network.responder = respond
+    harness.stores.held = {SECOND: {compute_cid(other): other}}
+    harness.stores.pause_s = STALL_TIMEOUT_S * 0.9
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.copies.require, (compute_cid(other),), (SECOND,))
+        start = trio.current_time()
+        with pytest.raises(TryLater, match="stalled"):
+            await harness.copies.require((CID,), (FIRST,))
+        assert trio.current_time() - start == STALL_TIMEOUT_S
+
+
+async def test_progress_counts_for_every_caller_of_a_transfer(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.stores.pause_s = STALL_TIMEOUT_S * 0.9
+    async with trio.open_nursery() as nursery:
+        for _ in range(2):
+            nursery.start_soon(harness.copies.require, (CID,), (FIRST,))
+    assert harness.files.blob(CID) == DATA
+
+
 async def test_slow_source_does_not_time_out_while_data_arrives(harness: Harness, autojump_clock: MockClock) -> None:
     harness.stores.held = {FIRST: {CID: DATA}}
     harness.stores.pause_s = STALL_TIMEOUT_S * 0.9
