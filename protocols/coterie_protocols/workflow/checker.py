@@ -215,7 +215,8 @@ def _report_unexpected(
     if whitespace := describe_unicode_space(name):
         diagnostics.error(node, f"Unexpected value '{name}': {whitespace} is not a regular space")
     elif suggestions and suggestions[0] != name:
-        diagnostics.error(node, f"Unexpected value '{name}'; did you mean '{suggestions[0]}'?")
+        report = diagnostics.warning if shape.open_ended else diagnostics.error
+        report(node, f"Unexpected value '{name}'; did you mean '{suggestions[0]}'?")
     elif shape.lenient and name and not suggestions:
         diagnostics.warning(node, f"Unexpected value '{name}': it is not recognized and has no effect")
     else:

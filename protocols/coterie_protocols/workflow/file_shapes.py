@@ -96,7 +96,8 @@ FILTERS: Final = frozenset({*_BRANCHES, *_PATHS, "tags", "tags-ignore", "types",
 def _build_event_shape(name: str, activities: str) -> Shape:
     fields = {key: NULL | one_or_more(NON_EMPTY) for key in _FILTERS.get(name, ())}
     if activities:
-        fields["types"] = NULL | one_or_more(lenient(one_of(*activities.split())))
+        # An event's types share most of their letters, so a new one is likely to look like a typo.
+        fields["types"] = NULL | one_or_more(lenient(one_of(*activities.split()), open_ended=True))
     return NULL | lenient(record(fields))
 
 

@@ -21,9 +21,9 @@ class Shape:
 
     `scope` is the expression scope for this value and its descendants; None inherits the enclosing scope. `hidden` keys
     are accepted but not suggested. If `lenient` is set, an unknown key or value is only a warning, unless it resembles
-    a valid one. `extensible` is similar, but applies only to keys, and still rejects the keys in `misplaced`, which
-    belong elsewhere in the file. `extensions` maps the keys that Coterie accepts but GitHub rejects to their
-    warnings.
+    a valid one; with `open_ended`, it is a warning even then. `extensible` is similar to `lenient`, but applies only to
+    keys, and still rejects the keys in `misplaced`, which belong elsewhere in the file. `extensions` maps the keys that
+    Coterie accepts but GitHub rejects to their warnings.
     """
 
     scalars: frozenset[type] = frozenset()
@@ -38,6 +38,7 @@ class Shape:
     scope: ExpressionScope | None = None
     hidden: frozenset[str] = frozenset()
     lenient: bool = False
+    open_ended: bool = False
     extensible: bool = False
     misplaced: frozenset[str] = frozenset()
     extensions: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -59,6 +60,7 @@ class Shape:
             others=self.others or other.others,
             hidden=self.hidden | other.hidden,
             lenient=self.lenient or other.lenient,
+            open_ended=self.open_ended or other.open_ended,
             extensions={**self.extensions, **other.extensions},
         )
 
@@ -81,9 +83,9 @@ def one_of(*choices: str) -> Shape:
     return Shape(text=True, choices=frozenset(choices))
 
 
-def lenient(shape: Shape) -> Shape:
+def lenient(shape: Shape, *, open_ended: bool = False) -> Shape:
     """Return a copy of the shape that only warns about unknown keys and values, since GitHub may add new ones."""
-    return replace(shape, lenient=True)
+    return replace(shape, lenient=True, open_ended=open_ended)
 
 
 def allow_new_keys(root: Shape, misplaced: Iterable[str]) -> None:

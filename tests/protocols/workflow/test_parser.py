@@ -233,6 +233,8 @@ def test_excess_problems_are_counted() -> None:
     [
         ("{push: {sizes: [1]}}", "Unexpected value 'sizes'"),
         ("{pull_request: {types: [quux]}}", "Unexpected value 'quux'"),
+        ("{pull_request: {types: [opened, review_submitted]}}", "Unexpected value 'review_submitted'; did you mean"),
+        ("{release: {types: publishd}}", "Unexpected value 'publishd'; did you mean 'published'?"),
         ("{zzz: {a: b}}", "Unexpected value 'zzz'"),
         ("{workflow_dispatch: {xyz: 1}}", "Unexpected value 'xyz'"),
     ],
@@ -242,6 +244,12 @@ def test_unknown_event_settings_are_only_warnings(on: str, expected_prefix: str)
     assert workflow is not None
     assert [one.message[: len(expected_prefix)] for one in reading.problems] == [expected_prefix]
     assert reading.problems[0].severity == "warning"
+
+
+def test_an_unknown_activity_type_does_not_select_the_default_types() -> None:
+    workflow, _ = parse_workflow_untrusted(f"on: {{pull_request: {{types: opend}}}}\n{JOB}")
+    assert workflow is not None
+    assert workflow.triggers[0].types == ("opend",)
 
 
 def test_warns_about_text_around_a_condition() -> None:
