@@ -112,8 +112,10 @@ TERMINAL_CONTROLS: Final = (
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]PX^_][^\x07\x1b\n]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\x00-\x08\x0b-\x1f\x7f-\x9f]"
 )
 """Escape sequences, control strings (up to the end of the line) and control characters. Source: ECMA-48."""
-BIDI_CONTROLS: Final = r"[\u202a-\u202e\u2066-\u2069]"
-"""Bidirectional control characters, which reorder the rest of a line. Source: Unicode Standard Annex 9."""
+BIDI_CONTROLS: Final = r"[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]"
+"""Invisible characters that reorder a line. Source: the Unicode property Bidi_Control."""
+CONTROL_CHARACTERS: Final = rf"[\x00-\x08\x0b-\x1f\x7f-\x9f{BIDI_CONTROLS[1:-1]}]"
+"""The characters that start a match of either pattern; much faster to search for than whole sequences."""
 
 
 def strip_control_characters(text: str) -> str:

@@ -16,7 +16,8 @@ import pytest
 
 from coterie.cli.cluster.membership import confirm
 from coterie.cli.main import coterie
-from coterie.cli.render.output import print_json
+from coterie.cli.render.log_text import print_markdown
+from coterie.cli.render.output import print_json, print_text
 from coterie.cli.workflow.typed_values import prompt_form
 from coterie.client.calls import connection
 from coterie.cluster.audit_log import JobAuditLog, ServedJob
@@ -50,9 +51,9 @@ from support.fake_notifier import FakeNotifier
 from support.fake_tasks import RESIZE, FakeTasks
 from support.fake_triggers import FakeTriggers
 
-CODES = "\x1b]0;mine\x07\x1b[2J\x1b[35m\x9b5n"
-CONTROL_SEQUENCES = re.compile("\x1b(?!\\[[0-9;]*m)|[\x07\x9b]")
-"""Matches every escape sequence except colors, which are harmless."""
+CODES = "\x1b]0;mine\x07\x1b[2J\x1b[35m\u202e\u2067\u200f\x9b5n"
+CONTROL_SEQUENCES = re.compile("\x1b(?!\\[[0-9;]*m)|[\x07\x9b\u202e\u2067\u200f]")
+"""Matches every escape sequence except colors, which are harmless, and bidirectional controls."""
 ENUM_KEYS = frozenset(
     (
         *("schema", "status", "state", "outcome", "conclusion", "level", "type", "code", "placement", "token"),
@@ -378,11 +379,23 @@ def test_workflow_names_cannot_control_the_terminal(
 
 
 def test_json_escapes_what_could_control_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    document = {"name": "\x1b[2J \x9b2J \x7f \u202e ü"}
+    document = {"name": "\x1b[2J \x9b2J \x7f \u202e \u061c ü"}
     print_json(document)
     printed = capsys.readouterr().out
     assert printed.removesuffix("\n").isprintable()
     assert json.loads(printed) == document
+
+
+@pytest.mark.usefixtures("terminal")
+def test_markdown_entities_cannot_reorder_the_line(capsys: pytest.CaptureFixture[str]) -> None:
+    print_markdown("a&#x202e;b&rlm;c\u2067d")
+    assert "abcd" in capsys.readouterr().out
+
+
+def test_right_to_left_text_and_emoji_stay_intact(capsys: pytest.CaptureFixture[str]) -> None:
+    text = "\u05e9\u05dc\u05d5\u05dd \u0645\u06cc\u200c\u0631\u0648\u0645 \U0001f469\u200d\U0001f4bb \u2764\ufe0f"
+    print_text(f"\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e{text}\u2066\u2067\u2068\u2069")
+    assert capsys.readouterr().out == f"{text}\n"
 
 
 def test_form_prompts_cannot_control_the_terminal(

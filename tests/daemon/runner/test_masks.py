@@ -245,6 +245,7 @@ def test_exceeding_the_mask_limit_masks_everything(monkeypatch: pytest.MonkeyPat
         ("a hun\0ter2 b", "a *** b"),
         ("a hun\x1b]0;title\x07ter2 b", "a ***\x1b[0m b"),
         ("a h\x08u\x7fnt\u202eer2", "a ***"),
+        ("a hunt\u200fer2", "a ***"),
         ("\x1b]open\nhun\0ter2", "\x1b]open\n***"),
         ("\x1b[1mhunter2\x1b[0m hun\0ter2", "\x1b[1m***\x1b[0m ***"),
         ("aHVu\0dGVyMg==", "***"),

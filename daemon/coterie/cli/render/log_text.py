@@ -5,13 +5,14 @@ import sys
 from collections.abc import Mapping, Sequence
 
 from coterie.cli.render.output import colorize, print_raw, supports_color
+from coterie.formats.lines import CONTROL_CHARACTERS
 from coterie.formats.log_lines import END_GROUP as END_GROUP
 from coterie.formats.log_lines import GROUP as GROUP
 from coterie.formats.log_lines import TIMESTAMP_CHARS as TIMESTAMP_CHARS
 
 MARKERS = {"##[error]": ("error: ", "red"), "##[warning]": ("warning: ", "yellow"), "##[notice]": ("notice: ", "cyan")}
 DEBUG = "##[debug]"
-_CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_CONTROL = re.compile(CONTROL_CHARACTERS)
 
 
 def format_log_line(line: str) -> str | None:

@@ -7,14 +7,12 @@ from collections.abc import Iterator, Mapping
 from io import TextIOWrapper
 from typing import Final, TextIO, TypeVar, cast
 
-from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
+from coterie.formats.lines import BIDI_CONTROLS, CONTROL_CHARACTERS, TERMINAL_CONTROLS
 
 T = TypeVar("T")
 
 # The patterns are compiled on first use, because most commands need none of them.
 _COLOR: Final = r"\x1b\[[0-9;:]*m"
-_CONTROL: Final = r"[\x00-\x08\x0b-\x1f\x7f-\x9f]"
-"""The characters that start a control sequence; much faster to search for than whole sequences."""
 _BREAK: Final = r"[\t\n\u2028\u2029]+"
 _NARROW: Final = r"[ -~\xa0-\u02ff‐-‧■●○✓✗]*"
 """Characters that are one column wide. Text that contains only these can be measured without a width table."""
@@ -65,15 +63,14 @@ def _replace_with_ascii(error: UnicodeError) -> tuple[str, int]:
 
 
 def strip_control_sequences(text: str, keep_colors: bool = False) -> str:
-    """Remove sequences that could move the cursor, set the window title or access the clipboard.
+    """Remove sequences that could move the cursor, set the window title, access the clipboard or reorder a line.
 
     With `keep_colors`, color codes are preserved.
     """
-    if text.isprintable() or not re.search(_CONTROL, text):
+    if text.isprintable() or not re.search(CONTROL_CHARACTERS, text):
         return text
-    return re.sub(
-        TERMINAL_CONTROLS, lambda match: match[0] if keep_colors and re.fullmatch(_COLOR, match[0]) else "", text
-    )
+    controls = f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}"
+    return re.sub(controls, lambda match: match[0] if keep_colors and re.fullmatch(_COLOR, match[0]) else "", text)
 
 
 def sanitize_document(document: T) -> T:
@@ -87,7 +84,7 @@ def sanitize_document(document: T) -> T:
 
 def flatten_line(text: str) -> str:
     """Reduce a name to one line, without control sequences or direction marks."""
-    return text if text.isprintable() else re.sub(BIDI_CONTROLS, "", re.sub(_BREAK, " ", strip_control_sequences(text)))
+    return text if text.isprintable() else re.sub(_BREAK, " ", strip_control_sequences(text))
 
 
 def quote_exactly(text: str) -> str:

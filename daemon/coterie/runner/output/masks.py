@@ -15,7 +15,7 @@ from typing import Final
 
 from ahocorasick_rs import AhoCorasick
 
-from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
+from coterie.formats.lines import BIDI_CONTROLS, CONTROL_CHARACTERS, TERMINAL_CONTROLS
 from coterie.formats.log_file import split_long_text
 from coterie.ports.tasks import LogWriter
 from coterie.runner.output.secret_encodings import Margin, iter_encodings
@@ -44,8 +44,7 @@ _STARS: Final = "***"
 _EXHAUSTED: Final = object()
 _RESET_COLOR: Final = "\x1b[0m"
 _INVISIBLE: Final = re.compile(f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}")
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
-"""The first character of each invisible sequence. Used as a fast precheck."""
+_CONTROL: Final = re.compile(CONTROL_CHARACTERS)
 _BRACKETS: Final = re.compile(r"[{}\[\]()]{0,2},?")
 
 Range = tuple[int, int]
