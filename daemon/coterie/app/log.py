@@ -18,6 +18,8 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from coterie.formats.humanize import truncate
+from coterie.formats.lines import CONTROL_CHARACTERS
+from coterie.formats.secret_url import redact_user_info
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.genesis_and_join import TOKEN_PREFIX
 from coterie_protocols.membership.invitation import INVITATION_PREFIX
@@ -31,7 +33,9 @@ VALUE_CHARS_MAX: Final = 4096
 SECRET_KEYS: Final = frozenset({"authorization", "passphrase", "password", "private_key", "secret", "seed", "token"})
 NOISY_LOGGERS: Final = ("libp2p", "hypercorn.access", "multiaddr", "async_service", "zeroconf", "aioquic", "quic")
 _TOKEN = re.compile(rf"{re.escape(TOKEN_PREFIX)}[A-Za-z0-9_-]+|{INVITATION_PREFIX}[A-Za-z0-9]+")
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_CONTROL = re.compile(CONTROL_CHARACTERS)
+_URL = re.compile(r"^\w+://.*|(?<!\S)\S*://\S*")
+"""A URL in a sentence ends at a space. One that starts a value may have a space in its password."""
 _PRIORITIES: Final = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))
 
 
@@ -172,7 +176,7 @@ def _is_journal(out: TextIO, environ: Mapping[str, str]) -> bool:
 def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
     """Redact secrets in a log event, and escape control characters.
 
-    The secrets are the values of keys that match SECRET_KEYS, and invitation tokens in any string.
+    The secrets are the values of keys that match SECRET_KEYS, and invitation tokens and URL logins in any string.
     """
     for key, value in event.items():
         if (key in SECRET_KEYS or key.rsplit("_", 1)[-1] in SECRET_KEYS) and value is not None:
@@ -183,8 +187,9 @@ def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> Even
 
 
 def _sanitize(text: str, chars_max: int) -> str:
+    text = _URL.sub(lambda match: redact_user_info(match[0]), text)
     truncated = truncate(_TOKEN.sub(REDACTED, text), chars_max)
-    return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", truncated)
+    return _CONTROL.sub(lambda match: (r"\x%02x" if match[0] <= "\xff" else r"\u%04x") % ord(match[0]), truncated)
 
 
 def _quiet_libraries(level: Level) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
 from coterie.forge.responses import ForgeUnreachable
+from coterie.formats.secret_url import redact_user_info
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -111,9 +112,9 @@ def _build_host(web: str) -> Host:
         url = urlsplit(web)
         port = url.port
     except ValueError:
-        raise UserError(f"invalid server URL {web!r}", _OWNER_HINT) from None
+        raise UserError(f"invalid server URL {redact_user_info(web)!r}", _OWNER_HINT) from None
     if url.scheme not in ("https", "http") or not url.hostname or url.username or url.query or url.fragment:
-        raise UserError(f"invalid server URL {web!r}", _OWNER_HINT)
+        raise UserError(f"invalid server URL {redact_user_info(web)!r}", _OWNER_HINT)
     authority = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
     authority += f":{port}" if port not in (None, {"https": 443, "http": 80}[url.scheme]) else ""
     name = f"{authority}{url.path.rstrip('/')}"

@@ -1,8 +1,8 @@
-"""URLs that are secrets because they grant write access. Only the part that identifies the service is displayed."""
+"""Redaction of URLs that contain a login, or that are secrets as a whole because they grant write access."""
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -15,6 +15,8 @@ FROM_FILE: Final = "file:"
 BYTES_MAX: Final = 4096
 _SCHEME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*://\S")
 _PART: Final = re.compile(r"[^/?&=:@,#\s]{5,}")
+_USER_INFO: Final = re.compile(r"(?<=://)(?!/|[\w-]+(?:\.[\w-]+)+/).+", re.DOTALL)
+"""The login in the text before a URL's last `@`. It may have unescaped `/` or `@`, but is not a host and a path."""
 
 
 def is_secret_reference(text: str) -> bool:
@@ -73,6 +75,19 @@ def redact_url(text: str) -> str:
     parts = urlsplit(text)
     host = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
     return f"{scheme}://{host}{f':{parts.port}' if parts.port else ''}/…"
+
+
+def redact_user_info(url: str) -> str:
+    """Hide the login in a URL, which may be malformed. That includes the user name, which may be a token."""
+    head, at, tail = url.rpartition("@")
+    return _USER_INFO.sub("…", head) + at + tail
+
+
+def redact_logins(text: str, urls: Iterable[str]) -> str:
+    """Hide the logins of `urls` in a program's error, which may quote a fragment of one as a host name."""
+    for login in filter(None, (_USER_INFO.search(url.rpartition("@")[0]) for url in urls)):
+        text = redact_url_parts(redact_user_info(text).replace(f"{login[0]}@", "…@"), f"login://{login[0]}")
+    return text
 
 
 def redact_url_parts(text: str, url: str) -> str:

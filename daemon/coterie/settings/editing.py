@@ -1,6 +1,7 @@
 """Changes one setting in a settings file, preserving the comments and layout of the others."""
 
 import os
+import re
 import stat
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -63,6 +64,8 @@ def require_editable(path: Path) -> None:
 
 def _list_interpretations(words: Sequence[str]) -> list[object]:
     """Return the YAML value of the words, then the plain text, which makes `name 007` and `name no` work."""
+    if len(words) == 1 and re.match(r"\w+://", words[0]):  # YAML would cut a password at " #"
+        return [words[0]]
     parsed: list[object] = []
     with suppress(yaml.YAMLError, RecursionError, ValueError):
         parsed = [yaml.safe_load(word) for word in words]

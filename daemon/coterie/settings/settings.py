@@ -10,13 +10,14 @@ import re
 import socket
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final, Literal, get_args
+from typing import Any, Final, Literal, get_args
 
 from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from coterie.formats.humanize import truncate_to_fit
+from coterie.formats.secret_url import redact_user_info
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting
 from coterie.settings.http_settings import (
     DashboardConfig,
@@ -280,11 +281,36 @@ def load_settings(config: Path | None = None, overrides: Mapping[str, object] | 
 
 def validate_settings(file: SettingsFile, environment: Mapping[str, object], options: Mapping[str, object]) -> Settings:
     """Merge and validate the three sources. Raise UserError like `load_settings`."""
+    values = {**file.values, **environment, **options}
     try:
-        return Settings.model_validate({**file.values, **environment, **options})
+        return Settings.model_validate(values)
     except ValidationError as error:
-        problems = dict.fromkeys(_format_problem(details, file, environment, options) for details in error.errors())
-        raise UserError("\n".join(problems), "list all settings and their defaults with: coterie config") from error
+        errors = _redact_errors(error.errors(), values)
+    problems = dict.fromkeys(_format_problem(details, file, environment, options) for details in errors)
+    raise UserError("\n".join(problems), "list all settings and their defaults with: coterie config")
+
+
+def redact_setting(value: Any, is_valid: bool = True) -> Any:
+    """Hide the logins and query values of all URLs in a value. In an invalid value, a URL may lack its scheme."""
+    if isinstance(value, Mapping):
+        return dict(redact_setting(list(value.items()), is_valid))
+    if isinstance(value, list | tuple):
+        return type(value)(redact_setting(item, is_valid) for item in value)
+    if isinstance(value, str) and "://" in value:
+        return re.sub(r"([?&][\w-]+=)[^&{]+", r"\1…", redact_user_info(value))
+    return re.sub(r"(?s)^([^/]*|.*:.*)@", "…@", value) if isinstance(value, str) and not is_valid else value
+
+
+def _redact_errors(errors: list[ErrorDetails], values: Mapping[str, object]) -> list[ErrorDetails]:
+    """Validate the invalid settings again without their logins, so that no validator can quote a part of one."""
+    by_key = {str(error["loc"][0]): error for error in errors}
+    try:
+        Settings.model_validate({key: redact_setting(value, key not in by_key) for key, value in values.items()})
+    except ValidationError as error:
+        if errors := [details for details in error.errors() if details["loc"][0] in by_key]:
+            return errors
+    message = "a URL's user name or password is invalid; percent-encode its special characters"
+    return [{**error, "type": "value_error", "msg": message} for error in by_key.values()]
 
 
 def find_setting_origins(config: Path | None = None) -> dict[str, str]:

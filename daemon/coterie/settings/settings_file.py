@@ -3,6 +3,7 @@
 The line of every setting is recorded for error messages. The key file uses Kubo's swarm.key format.
 """
 
+import re
 from base64 import b64decode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -49,7 +50,8 @@ def read_settings_file(path: Path) -> SettingsFile:
         return _parse_settings(path, yaml.SafeLoader(content))
     except yaml.MarkedYAMLError as error:
         line = f":{error.problem_mark.line + 1}" if error.problem_mark else ""
-        raise UserError(f"{path}{line}: invalid YAML: {error.problem}") from error
+        problem = re.sub(r"(alias|tag|handle) ['\"].*", r"\1", str(error.problem))  # a secret may start with * or !
+        raise UserError(f"{path}{line}: invalid YAML: {problem}") from error
     except yaml.YAMLError as error:
         raise UserError(f"{path}: invalid YAML: the file contains invalid characters") from error
 

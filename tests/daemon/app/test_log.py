@@ -54,6 +54,15 @@ def test_below_the_level_nothing_is_written() -> None:
     assert _capture_log(level="warning") == ""
 
 
+def test_logins_in_urls_are_redacted() -> None:
+    document = json.loads(_capture_log(url="https://ci:a b/c@d@host/x", reason="no https://token@host for a/b@v1"))
+    assert (document["url"], document["reason"]) == ("https://…@host/x", "no https://…@host for a/b@v1")
+
+
+def test_bidirectional_controls_are_escaped() -> None:
+    assert json.loads(_capture_log(branch="a\u202eb\x1b"))["branch"] == r"a\u202eb\x1b"
+
+
 def test_secrets_are_redacted_by_key_and_by_pattern() -> None:
     written = _capture_log(token="abc", api_password="abc", private_key=b"abc", note="join coterie1.AbC-_9 now")
     document = json.loads(written)

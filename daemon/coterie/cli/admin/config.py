@@ -97,19 +97,22 @@ def _select_settings(settings: Sequence[ExplainedSetting], names: Sequence[str])
         if name not in by_name:
             import difflib
 
+            from coterie.settings.settings import redact_setting
+
+            name = redact_setting(name, is_valid=False)  # a value, if `set` was omitted
             matches = difflib.get_close_matches(name, by_name, n=1)
             raise NotFound(f"unknown setting {name!r}", f"see `coterie config {matches[0]}`" if matches else "")
     return [by_name[name] for name in names] if names else settings
 
 
 def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_json: bool) -> None:
-    from coterie.settings.settings import find_setting_origins, load_settings
+    from coterie.settings.settings import find_setting_origins, load_settings, redact_setting
     from coterie.settings.suspicious_values import find_suspicious_values
 
     settings = load_settings(file)
     for warning in find_suspicious_values(settings):
         print_message(f"warning: {warning}")
-    values = settings.model_dump(mode="json")
+    values = redact_setting(settings.model_dump(mode="json"))
     sources = find_setting_origins(file)
     if as_json:
         _print_document(

@@ -28,11 +28,12 @@ def set_(name: str, values: tuple[str, ...], config: Path | None) -> None:
     invalid value leaves the file unchanged.
     """
     from coterie.settings.editing import set_setting
-    from coterie.settings.settings import find_settings_path
+    from coterie.settings.settings import find_settings_path, redact_setting
 
     if not values:
         name, equals, value = name.partition("=")
         if not equals:
+            name = redact_setting(name, is_valid=False)
             raise UserError(f"no value was given for {name}", f"to restore the default: coterie config unset {name}")
         values = (value,)
     path, name = find_settings_path(config), _normalize_name(name)

@@ -25,6 +25,7 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.formats.hosts import is_loopback_host
+from coterie.formats.secret_url import redact_user_info
 from coterie.runner.actions.action_errors import ActionNotFound, ActionUnreachable, TemporaryFetchError
 from coterie.runner.actions.action_git import (
     FETCH_S_MAX,
@@ -270,7 +271,8 @@ class ActionSources:
             if is_denied or not (is_public or self.is_trusted) or not (cache_dir / f"{commit}.git").exists():
                 raise self._build_fetch_error(f"Unable to resolve action `{action}`: {error}", action) from None
             if not pinned:
-                write(f"##[warning]cannot reach {plain_url} ({error}); using the last fetched version of '{action}'")
+                shown_url = redact_user_info(plain_url)  # an unescaped `/` in a password leaves it in the URL
+                write(f"##[warning]cannot reach {shown_url} ({error}); using the last fetched version of '{action}'")
         if has_credentials and not (cache_dir / f"{commit}.git").exists():
             marker.unlink(missing_ok=True)  # the repository may have become private
         git_dir = cache_dir / f"{commit}.git"

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Final
 
+from coterie.formats.secret_url import redact_logins
 from coterie_protocols.errors import UserError
 
 QUERY_S_MAX: Final = 10.0
@@ -59,7 +60,7 @@ async def git(
     if result is None:
         raise GitFailed("git is not installed")
     if result.returncode != 0:
-        raise GitFailed(_extract_reason(_get_error_output(result).splitlines()))
+        raise GitFailed(redact_logins(_extract_reason(_get_error_output(result).splitlines()), arguments))
     if len(result.stdout) > OUTPUT_BYTES_MAX:
         raise GitFailed(f"git's output exceeds {OUTPUT_BYTES_MAX} bytes")
     return result.stdout.decode("utf-8", "replace")
