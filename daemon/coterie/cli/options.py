@@ -1,7 +1,7 @@
 """Options and arguments shared by commands, and the lookup of a command's daemon."""
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
@@ -21,7 +21,26 @@ PARENT_DEPTH_MAX = 32
 """How many parent directories are searched for the repository root."""
 
 Command = TypeVar("Command", bound=Callable[..., Any])
-repository_option = click.option(
+
+
+class SingleOption(click.Option):
+    """An option that refuses a second value, where click would keep only the last one."""
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        parser.add_option(obj=self, opts=self.opts, dest=self.name, action="append")
+
+    def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> Any:
+        values = opts.get(name := self.name or "")
+        if not isinstance(values, list):
+            return super().consume_value(ctx, opts)
+        if len(set(values)) > 1 and not ctx.resilient_parsing:
+            raise UserError(f"{max(self.opts, key=len)} accepts only one value", "run the command once for each value")
+        return super().consume_value(ctx, {name: values[0]})
+
+
+single_option = partial(click.option, cls=SingleOption)
+"""An option that selects one job, workflow, run or other object."""
+repository_option = single_option(
     "--repository",
     "-r",
     metavar="REPO",

@@ -12,6 +12,7 @@ from pydantic import AfterValidator, ConfigDict, Field, GetPydanticSchema, JsonV
 
 from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
+from coterie_protocols.clock.submission import RERUN_JOBS_MAX
 from coterie_protocols.names import PAUSE_S_MAX
 from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
@@ -87,7 +88,7 @@ class SubmitRequest:
 
 @dataclass(frozen=True, slots=True)
 class RerunRequest:
-    """The jobs to rerun: all (the default), the unsuccessful ones (`failed`), or one `job`, plus their dependents.
+    """The jobs to rerun: all (the default), the unsuccessful ones (`failed`), or `job` and `jobs`, plus dependents.
 
     `secrets` override the secrets of the original run. Code from a fork or Dependabot gets them only if an admin sets
     `allow_untrusted`. A `pause_s` other than 0 requests a debug run.
@@ -101,6 +102,7 @@ class RerunRequest:
     secrets: ValueOverrides = field(default_factory=dict[str, str], repr=False)
     pause_s: PauseSeconds = 0
     allow_untrusted: bool = False
+    jobs: Annotated[tuple[StepId, ...], Field(max_length=RERUN_JOBS_MAX)] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from coterie.cli.forge.runners import (
     print_runner_text,
     runner_dir_option,
 )
-from coterie.cli.options import json_option
+from coterie.cli.options import json_option, single_option
 from coterie.cli.render.output import print_json, print_message
 from coterie.p2p.github_commands import INTERVAL_S_MIN, owner_option, socket_option
 from coterie.p2p.worker_commands import create_scheduler
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 )
 @click.option("--max-runners", type=click.IntRange(1, RUNNERS_MAX), metavar="N", help="[default: one per CPU]")
 @click.option("--no-p2p", is_flag=True, help="Do not poll for tagged workflows or reserve runners for them.")
-@click.option("--label", default="coterie", show_default=True, help="Runner label for jobs to use in runs-on.")
+@single_option("--label", default="coterie", show_default=True, help="Runner label for jobs to use in runs-on.")
 @runner_dir_option
 @click.option("--since-days", type=int, hidden=True, help="Ignored; pending jobs are read from the queue.")
 def autoscaler(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import WorkflowPath, daemon_options
+from coterie.cli.options import WorkflowPath, daemon_options, single_option
 from coterie.cli.render.output import print_fields, print_json, print_message, print_raw, print_table
 from coterie_protocols.errors import NotFound, UserError
 
@@ -108,8 +108,8 @@ def status(socket: Path | None, as_json: bool, id: str) -> None:
 
 @workflow.command("list", epilog="Example:  coterie p2p workflow list --status failed")
 @daemon_options
-@click.option("--status", type=click.Choice(STATUSES), help="Filter by status.")
-@click.option("--peer-id", metavar="NAME", help="Filter by assigned peer.")
+@single_option("--status", type=click.Choice(STATUSES), help="Filter by status.")
+@single_option("--peer-id", metavar="NAME", help="Filter by assigned peer.")
 def list_(socket: Path | None, as_json: bool, status: str | None, peer_id: str | None) -> None:
     """List workflows, oldest first."""
     workflows = _create_coordinator(socket).list_workflows(status, peer_id)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.cli.lazy import CommandGroup
+from coterie.cli.options import single_option
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message
 from coterie.p2p.worker_commands import create_scheduler
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 INTERVAL_S_MIN = 10
 
-owner_option = click.option(
+owner_option = single_option(
     "--owner", metavar="NAME", help="Repository owner: acme or https://git.example.org/acme  [default: you]"
 )
 socket_option = click.option(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import daemon_options
+from coterie.cli.options import daemon_options, single_option
 from coterie.cli.render.output import print_fields, print_json, print_message, print_raw
 from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, format_value, resolve_socket
 from coterie_protocols.errors import NotFound, UserError
@@ -52,8 +52,8 @@ def status(socket: Path | None, as_json: bool) -> None:
     "submit", epilog="Example:  coterie p2p-workflow submit --task-id t1 --name Scrape --tags p2p-only --priority 8"
 )
 @daemon_options
-@click.option("--task-id", required=True, help="Unique task ID.")
-@click.option("--workflow-id", default="", help="ID of the workflow that the task belongs to.")
+@single_option("--task-id", required=True, help="Unique task ID.")
+@single_option("--workflow-id", default="", help="ID of the workflow that the task belongs to.")
 @click.option("--name", default="", help="Display name.")
 @tags_option
 @click.option(
@@ -100,7 +100,7 @@ def next_(socket: Path | None, as_json: bool) -> None:
 
 @p2p_workflow.command("complete", epilog="Example:  coterie p2p-workflow complete --task-id t1")
 @daemon_options
-@click.option("--task-id", required=True, help="Task ID printed by `next`.")
+@single_option("--task-id", required=True, help="Task ID printed by `next`.")
 def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
     """Mark a task as complete."""
     if not create_scheduler(socket).mark_task_complete(task_id):

@@ -273,6 +273,7 @@ def _rerun_to_value(rerun: Rerun) -> dict[str, Value]:
         "attempt": rerun.attempt,
         **({"failed": True} if rerun.failed else {}),
         **({"job": rerun.job} if rerun.job else {}),
+        **({"other_jobs": list(rerun.other_jobs)} if rerun.other_jobs else {}),
         **({"first": rerun.first} if rerun.first else {}),
     }
 

@@ -11,6 +11,7 @@ from coterie_protocols.names import IMPLICIT_LABELS, Cid, PeerId, Placement, Run
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
+RERUN_JOBS_MAX: Final = 64
 RULES_V2: Final = 2
 """The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
 RULES_V3: Final = 3
@@ -109,8 +110,8 @@ class Rerun:
     """A reference to the run that a submission repeats. `attempt` counts from the first run of the series.
 
     If `failed` is set, only unsuccessful tasks are executed again. If `job` is set to a job key or a task id, only that
-    job is executed again. In both cases, dependent tasks are executed again too. All other tasks keep their results
-    (see `reruns`). `first` is the run whose `github.run_id` the rerun keeps.
+    job and `other_jobs` are executed again. In both cases, dependent tasks are executed again too. All other tasks keep
+    their results (see `reruns`). `first` is the run whose `github.run_id` the rerun keeps.
     """
 
     run: RunId
@@ -118,6 +119,11 @@ class Rerun:
     failed: bool = False
     job: str = ""
     first: RunId | None = None
+    other_jobs: tuple[str, ...] = ()
+
+    @property
+    def jobs(self) -> frozenset[str]:
+        return frozenset((self.job, *self.other_jobs) if self.job else ())
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,7 +35,7 @@ from coterie_protocols.clock.placement_encoding import (
     parse_reads_untrusted,
 )
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
-from coterie_protocols.clock.submission import TaskRole
+from coterie_protocols.clock.submission import RERUN_JOBS_MAX, TaskRole
 from coterie_protocols.clock.transitions import parse_forge_order_untrusted
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
@@ -173,6 +173,7 @@ def _parse_optional_rerun(value: object) -> Rerun | None:
             failed=fields.has("failed") and fields.flag("failed"),
             job=fields.text("job") if fields.has("job") else "",
             first=_parse_first_run(fields.raw("first")),
+            other_jobs=fields.strings("other_jobs", RERUN_JOBS_MAX) if fields.has("other_jobs") else (),
         )
     except BadMessage:
         return None

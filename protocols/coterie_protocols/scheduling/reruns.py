@@ -31,7 +31,7 @@ def select_tasks_to_rerun(previous: Run, rerun: Rerun, authority: Authority) -> 
         chosen = [
             spec.id
             for spec in previous.specs.values()
-            if any(rerun.job in (owner.id, owner.job) for owner in (spec, *previous.get_callers(spec)))
+            if any(rerun.jobs & {owner.id, owner.job} for owner in (spec, *previous.get_callers(spec)))
         ]
     elif rerun.failed:
         chosen = [

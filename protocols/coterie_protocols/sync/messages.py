@@ -62,7 +62,9 @@ PACKED_TREES_VERSION: Final = 6
 """The first version that keeps older members from the jobs of a source tree that has only a Git pack."""
 STRICT_CANCELS_VERSION: Final = 6
 """The first version that follows version 4 of the rules."""
-VERSION: Final = 6
+RERUN_JOBS_VERSION: Final = 7
+"""The first version that reruns several selected jobs."""
+VERSION: Final = 7
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
 QUEUED: Final = "queued"

@@ -66,6 +66,24 @@ def test_job_table_matches_act(act: Cli) -> None:
     assert len(act("schedule", "--list").lines) == 1
 
 
+def test_several_jobs_are_selected(act: Cli) -> None:
+    Path(".github/workflows/release.yml").write_text(
+        "on: push\njobs: {a: &a {runs-on: linux, steps: [run: echo ran-$GITHUB_JOB]}, b: *a, c: *a}"
+    )
+    result = act("-j", "a", "-j", "c", "--job=lint")
+    assert result.code == 0, result.err
+    assert [f"ran-{job}" in result.out for job in "abc"] == [True, False, True]
+    assert "nektos/act of" in result.out
+    unknown = act("-j", "a", "-j", "typo")
+    assert (unknown.code, unknown.out, "no workflow has a job 'typo'" in unknown.err) == (1, "", True)
+
+
+def test_the_command_line_replaces_the_selection_in_actrc(act: Cli) -> None:
+    Path(".actrc").write_text("-W .github/workflows/release.yml\n-j test\n")
+    assert [line.split()[1] for line in act("-l").lines[1:]] == ["test"]
+    assert [line.split()[1] for line in act("-lj", "lint", "-W", ".github/workflows/ci.yml").lines[1:]] == ["lint"]
+
+
 def test_push_runs_its_workflows_regardless_of_filters(act: Cli) -> None:
     Path(".env").write_text("NAME=you\r\nGREETING=hello $NAME\r\nGITHUB_REPOSITORY=me/app\r\n")
     Path(".secrets").write_text("GITHUB_KEY: x\ntoken='abc$'\n")

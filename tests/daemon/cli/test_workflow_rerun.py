@@ -15,6 +15,7 @@ from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_
         ([], RerunRequest()),
         (["--failed"], RerunRequest(failed=True)),
         (["--job", "test (3.12)"], RerunRequest(job="test (3.12)")),
+        (["--job", "a", "-j", "b", "-j", "a"], RerunRequest(jobs=("a", "b"))),
         (["--allow-untrusted"], RerunRequest(allow_untrusted=True)),
         (["build"], RerunRequest(job="build")),
         (["--secret", "token=new"], RerunRequest(secrets={"TOKEN": "new"})),
@@ -66,3 +67,8 @@ def test_cancel_reports_a_run_that_already_finished(cli: Cli, fake_daemon: FakeD
     fake_daemon.run_views[RUN] = make_run_view(status="running")
     assert "cancelled; to watch it stop" in cli("workflow", "cancel", "abc").err
     assert fake_daemon.cancelled == [(RUN, "")]
+
+
+def test_approve_decides_each_job(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    assert cli("approve", RUN, "--job", "eu", "--job", "us").code == 0
+    assert fake_daemon.decisions == [(RUN, "eu", False, ""), (RUN, "us", False, "")]

@@ -39,10 +39,14 @@ class ActCommand(click.Command):
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
-        """Prepend the options from .actrc files to the command-line arguments."""
+        """Prepend the options from .actrc files to the command-line arguments. The last selection applies."""
         with _use_act_exit_codes():
-            defaults = [option for path in list_rc_files() for option in read_rc_options(path)]
-            return super().make_context(info_name, list(normalize_arguments([*defaults, *args])), parent, **extra)
+            merged: list[str] = []
+            for source in (*map(read_rc_options, list_rc_files()), args):
+                options = list(normalize_arguments(source))
+                replaced = {option.partition("=")[0] for option in options} & {"--job", "--workflows"}
+                merged = [option for option in merged if option.partition("=")[0] not in replaced] + options
+            return super().make_context(info_name, merged, parent, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
         with _use_act_exit_codes():

@@ -14,6 +14,8 @@ from typing import Any, Final, Literal
 
 import click
 
+from coterie.cli.options import SingleOption
+
 ACT_VERSION: Final = "0.2.89"
 WORKFLOWS: Final = "./.github/workflows/"
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
@@ -58,10 +60,10 @@ class Flag:
                 help=self.help,
                 hidden=self.ignored or self.always,
             )
-        return click.Option(
+        return (SingleOption if self.name == "workflows" else click.Option)(
             names,
             type=int if self.kind in ("int", "uint16") else str,
-            multiple=self.kind == "stringArray",
+            multiple=self.kind == "stringArray" or self.name == "job",
             default=self.default or None,
             metavar=_METAVARS.get(self.name),
             help=help_text,
@@ -97,7 +99,7 @@ FLAGS: Final = (
     Flag("workflows", "Workflow file, or directory of workflows.", short="W", default=WORKFLOWS),
     Flag("no-recurse", "Do not search subdirectories for workflows.", "bool"),
     Flag("directory", "Root of the source tree.", short="C", default="."),
-    Flag("job", "Run only this job and its dependencies, for any event.", short="j"),
+    Flag("job", "Run only this job and its dependencies, for any event (repeatable).", short="j"),
     Flag("matrix", "Run only jobs with this matrix value (repeatable).", "stringArray"),
     Flag("detect-event", "Without EVENT, use the workflows' alphabetically first event.", "bool"),
     Flag("eventpath", "JSON file with the event payload.", short="e"),

@@ -53,8 +53,9 @@ def run_workflows(event: str | None, directory: Path, options: Mapping[str, Any]
         workflows, valid = find_workflows(directory / options["workflows"], not options["no_recurse"])
         event = event or choose_default_event(workflows, options["detect_event"])
         selected = select_workflows(workflows, event, options["job"])
-        if not selected:
-            criterion = f"has a job {options['job']!r}" if options["job"] else f"is triggered by {event}"
+        unknown = [job for job in options["job"] if not any(entry.find_jobs([job]) for entry in selected)]
+        if unknown or not selected:
+            criterion = f"has a job {unknown[0]!r}" if unknown else f"is triggered by {event}"
             raise UserError(f"no workflow {criterion}", "list the workflows with `coterie act -l`")
         codes = list(
             _run_each(
@@ -109,7 +110,7 @@ def _build_request(event: str, directory: Path, options: Mapping[str, Any], valu
         event=event,
         payload=read_act_payload(options, directory),
         inputs=inputs,
-        jobs=(options["job"],) if options["job"] else (),
+        jobs=options["job"],
         matrix=parse_matrix_values(options["matrix"]),
         env=env,
         variables=values.variables,
@@ -135,7 +136,7 @@ def _adapt_request(workflow: ActWorkflow, request: RunRequest) -> RunRequest:
     if event not in workflow.events:
         event = DISPATCH if DISPATCH in workflow.events else workflow.events[0]
         print_message(f"{workflow.path.name} is not triggered by {request.event}; running it for {event}")
-    return replace(request, file=str(workflow.path), event=event)
+    return replace(request, file=str(workflow.path), event=event, jobs=tuple(workflow.find_jobs(request.jobs)))
 
 
 def _parse_local_repository(text: str) -> tuple[str, str]:

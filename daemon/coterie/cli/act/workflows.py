@@ -50,9 +50,13 @@ class ActWorkflow:
         """The events that trigger the workflow."""
         return tuple(trigger.event for trigger in self.workflow.triggers)
 
-    def select_job(self, job: str) -> "ActWorkflow | None":
-        """Return this workflow reduced to `job` and its dependencies, or None if there is no such job."""
-        selected = [key for key in self.needs if fold_case(key) == fold_case(job)]
+    def find_jobs(self, names: Collection[str]) -> list[str]:
+        """Return the keys of the named jobs that this workflow has."""
+        return [key for key in self.needs if fold_case(key) in map(fold_case, names)]
+
+    def select_jobs(self, names: Collection[str]) -> "ActWorkflow | None":
+        """Return this workflow reduced to the named jobs and their dependencies, or None if it has none of them."""
+        selected = self.find_jobs(names)
         for key in selected:
             selected += [need for need in self.needs[key] if need not in selected]
         return (
@@ -98,10 +102,10 @@ def choose_default_event(workflows: Sequence[ActWorkflow], detect: bool) -> str:
     return min(events) if len(events) == 1 or (detect and events) else DEFAULT_EVENT
 
 
-def select_workflows(workflows: Sequence[ActWorkflow], event: str | None, job: str | None) -> list[ActWorkflow]:
-    """Select workflows by job if one is specified, otherwise by event, otherwise all of them."""
-    if job is not None:
-        return [reduced for entry in workflows if (reduced := entry.select_job(job)) is not None]
+def select_workflows(workflows: Sequence[ActWorkflow], event: str | None, jobs: Collection[str]) -> list[ActWorkflow]:
+    """Select workflows by job if any is specified, otherwise by event, otherwise all of them."""
+    if jobs:
+        return [reduced for entry in workflows if (reduced := entry.select_jobs(jobs)) is not None]
     return [entry for entry in workflows if event is None or event in entry.events]
 
 

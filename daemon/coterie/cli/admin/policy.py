@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import WorkflowPath, config_option, daemon_options, get_client, json_option
+from coterie.cli.options import WorkflowPath, config_option, daemon_options, get_client, json_option, single_option
 from coterie.cli.render.formatting import map_peer_names, shorten_peer_id, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import quote_exactly, sanitize_document
@@ -48,9 +48,9 @@ def policy() -> None:
 @policy.command("check", epilog="Example:  coterie policy check ci.yml --ref main --submitter laptop")
 @json_option
 @click.argument("file", type=WorkflowPath())
-@click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
-@click.option("--repository", metavar="REPO", help="Such as github.com/acme/app  [default: FILE's repository]")
-@click.option("--ref", help="Branch name or refs/tags/TAG  [default: the checked-out ref]")
+@single_option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
+@single_option("--repository", metavar="REPO", help="Such as github.com/acme/app  [default: FILE's repository]")
+@single_option("--ref", help="Branch name or refs/tags/TAG  [default: the checked-out ref]")
 @click.option("--submitter", metavar="NAME", help="Name or peer ID of the submitter  [default: this machine]")
 @config_option
 @click.pass_context

@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import WorkflowPath, json_option, resolve_workflow_path
+from coterie.cli.options import WorkflowPath, json_option, resolve_workflow_path, single_option
 from coterie.cli.render.formatting import shorten_digest, shorten_peer_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.client.calls.client import Document
@@ -98,7 +98,7 @@ def down(as_json: bool, directory: Path | None) -> None:
 @slots_option
 @lease_option
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow_dispatch input (repeatable).")
-@click.option("--event", help="Triggering event.")
+@single_option("--event", help="Triggering event.")
 @click.pass_context
 def run(context: click.Context, /, as_json: bool, file: Path | None, **options: Any) -> None:
     """Run the workflow FILE on a testnet and wait for it to finish.

@@ -25,6 +25,7 @@ from coterie.cli.options import (
     get_client,
     parse_repository_option,
     repository_option,
+    single_option,
     text_argument,
 )
 from coterie.cli.render.formatting import format_age
@@ -49,7 +50,7 @@ SECRET_ARGUMENT_ERROR = (
 )
 """The error for a secret passed as an argument. It must not echo the value."""
 
-environment_option = click.option(
+environment_option = single_option(
     "--environment", "-e", default="", metavar="ENV", help="Apply only to jobs that use this environment."
 )
 sharing_option = click.option(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from coterie.cli.options import daemon_options, get_client
+from coterie.cli.options import daemon_options, get_client, single_option
 from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import UserError
 
@@ -34,8 +34,8 @@ Example:   coterie github runners --owner acme
            coterie github runners --owner acme/app --label gpu --max 2 --runner-dir /opt/actions-runner""",
 )
 @daemon_options
-@click.option("--owner", required=True, metavar="NAME", help="Organization, or a single repository such as acme/app.")
-@click.option("--label", default="coterie", show_default=True, help="The runs-on label to serve.")
+@single_option("--owner", required=True, metavar="NAME", help="Organization, or a single repository such as acme/app.")
+@single_option("--label", default="coterie", show_default=True, help="The runs-on label to serve.")
 @click.option(
     "--max",
     "runners_max",

@@ -81,10 +81,12 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
 @click.command("approve", epilog="Example:  coterie workflow approve 3fk2 --job deploy --comment 'after the freeze'")
 @daemon_options
 @optional_run_argument
-@click.option("--job", help="Apply only to this job  [default: all that this machine can approve]")
+@click.option("--job", multiple=True, help="Only this job (repeatable)  [default: all that this machine can approve]")
 @click.option("--reject", is_flag=True, help="Reject the jobs, which fails them.")
 @click.option("--comment", default="", help="Comment, shown to other members.")
-def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None, reject: bool, comment: str) -> None:
+def approve(
+    socket: Path | None, as_json: bool, run: str | None, job: tuple[str, ...], reject: bool, comment: str
+) -> None:
     """Approve or reject the jobs of RUN that are waiting for approval.
 
     RUN can be omitted if only one run is waiting for this machine's approval, unless it is a fork's commit.
@@ -111,7 +113,7 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
             print_message(line)
     for warning in () if reject or as_json else target.get("warnings", ()):
         print_message(f"warning: {warning}")
-    document = client.approve(target["run"], job, reject, comment)
+    *_, document = (client.approve(target["run"], name, reject, comment) for name in dict.fromkeys(job or [None]))
     if as_json:
         print_json(document)
         return

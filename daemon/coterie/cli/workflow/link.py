@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import daemon_options, get_client
+from coterie.cli.options import daemon_options, get_client, single_option
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.workflow.targets import find_target, is_execution
@@ -16,8 +16,8 @@ from coterie_protocols.errors import UserError
 @click.argument("run", required=False)
 @click.option("--revoke", is_flag=True, help="Make the links to RUN stop working.")
 @click.option("--revoke-all", is_flag=True, help="Make all links that have been issued stop working.")
-@click.option("--badge", metavar="REPOSITORY", help="Print the link to a status badge instead.")
-@click.option("--branch", default="", help="The badge's branch  [default: the default branch]")
+@single_option("--badge", metavar="REPOSITORY", help="Print the link to a status badge instead.")
+@single_option("--branch", default="", help="The badge's branch  [default: the default branch]")
 def link(
     socket: Path | None, as_json: bool, run: str | None, revoke: bool, revoke_all: bool, badge: str | None, branch: str
 ) -> None:

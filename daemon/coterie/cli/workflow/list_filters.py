@@ -7,9 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-import click
-
-from coterie.cli.options import Command, reject_empty
+from coterie.cli.options import Command, reject_empty, single_option
 from coterie.cli.render.run_list import get_local_source
 from coterie.cli.workflow.targets import get_creation_time, is_execution
 from coterie.formats.documents import RunOrExecutionDocument
@@ -34,7 +32,7 @@ _DATE_CHARS: Final = len("2026-01-31")
 
 def filter_options(command: Command) -> Command:
     """Add the filter options."""
-    option = partial(click.option, callback=reject_empty)
+    option = partial(single_option, callback=reject_empty)
     options = (
         option(
             "-R",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal, cast
 
 import click
 
-from coterie.cli.options import WorkflowPath, is_engine_workflow, json_option, resolve_workflow_path
+from coterie.cli.options import WorkflowPath, is_engine_workflow, json_option, resolve_workflow_path, single_option
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import (
     colorize,
@@ -42,7 +42,7 @@ Example:   coterie workflow plan .github/workflows/ci.yml --json | jq .stages
 )
 @json_option
 @click.argument("file", required=False, type=WorkflowPath())
-@click.option("--event", help="Plan for this event  [default: push, else workflow_dispatch, else the first]")
+@single_option("--event", help="Plan for this event  [default: push, else workflow_dispatch, else the first]")
 @click.option("--graph", type=click.Choice(["text", "dot", "svg"]), help="Draw the dependency graph in this format.")
 @click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Write the graph to this file.")
 @click.pass_context

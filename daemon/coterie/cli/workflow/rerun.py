@@ -28,7 +28,7 @@ Example:   coterie workflow rerun 3fk2                      all jobs
 @run_argument
 @text_argument("step", required=False)
 @click.option("--failed", is_flag=True, help="Rerun only unsuccessful jobs and their dependents.")
-@click.option("-j", "--job", metavar="JOB", help="Rerun only this job (name or ID) and its dependents; same as STEP.")
+@click.option("-j", "--job", multiple=True, metavar="JOB", help="Rerun only this job and its dependents (repeatable).")
 @click.option("--debug", is_flag=True, help="Pause a job when a step fails, for `coterie shell`.")
 @pause_for_option
 @secret_options
@@ -45,7 +45,7 @@ def rerun(
     run: str,
     step: str | None,
     failed: bool,
-    job: str | None,
+    job: tuple[str, ...],
     debug: bool,
     pause_for: float | None,
     secret: tuple[str, ...],
@@ -62,9 +62,9 @@ def rerun(
 
     RUN can also be an execution. With STEP, only that step and its dependents run.
     """
-    if step is not None and job is not None:
-        raise UserError(f"STEP ({step}) and --job ({job}) cannot be used together", "pass only one of them")
-    part = step if job is None else job
+    if step is not None and job:
+        raise UserError(f"STEP ({step}) and --job ({job[0]}) cannot be used together", "pass only one of them")
+    part, *others = dict.fromkeys(job or [step])
     if failed and part is not None:
         raise UserError("--failed cannot be combined with a job or step", "pass only one of them")
     pause = build_pause_field(debug, pause_for)
@@ -74,6 +74,8 @@ def rerun(
     if is_execution(target):
         if secret or secret_file:
             raise UserError("executions do not use secrets", "omit --secret and --secret-file")
+        if others:
+            raise UserError("an execution can be rerun from only one step", "pass --job once, or use --failed")
         if pause:
             raise UserError("an execution cannot be debugged", "omit --debug")
         document = client.command(target["id"], "rerun", {"failed": failed} if part is None else {"step": part})
@@ -82,7 +84,8 @@ def rerun(
             require_ignored_value_files(Path(), secret_file)
         secrets = read_value_options(secret, secret_file, (), ()).secrets
         options = {**pause, **({"allow_untrusted": True} if allow_untrusted else {})}  # older daemons reject the key
-        document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets), **options})
+        selection = {"jobs": [part, *others]} if others else {"job": part}  # likewise, instead of rerunning fewer jobs
+        document = client.rerun(target["run"], {"failed": failed, **selection, "secrets": dict(secrets), **options})
         for warning in document.get("warnings", ()):
             print_message(f"warning: {warning}")
     if watching:

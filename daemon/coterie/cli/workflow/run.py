@@ -14,6 +14,7 @@ from coterie.cli.options import (
     reject_empty,
     reject_options,
     resolve_workflow_path,
+    single_option,
 )
 from coterie.cli.workflow.job_options import job_options
 from coterie.cli.workflow.secret_options import value_options
@@ -40,12 +41,12 @@ Example:   coterie workflow run .github/workflows/ci.yml
 @click.argument("file", required=False, type=WorkflowPath())
 @click.option("-n", "--dry-run", is_flag=True, help="Show which jobs would run or be skipped, without running them.")
 @job_options
-@click.option(
+@single_option(
     "--resume", callback=reject_empty, metavar="RUN|last", help="Rerun the failed and unstarted jobs of an earlier run."
 )
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow input (repeatable).")
 @value_options
-@click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
+@single_option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
 @click.option(
     "-e", "--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload."
 )

@@ -8,7 +8,15 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from coterie.cli.options import AdvisedCommand, Command, WorkflowPath, daemon_options, get_client, resolve_workflow_path
+from coterie.cli.options import (
+    AdvisedCommand,
+    Command,
+    WorkflowPath,
+    daemon_options,
+    get_client,
+    resolve_workflow_path,
+    single_option,
+)
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw
 from coterie.cli.workflow.job_options import JOB_OPTIONS, job_options
@@ -82,7 +90,7 @@ def task_options(command: Command) -> Command:
 @daemon_options
 @click.argument("file", required=False, type=WorkflowPath())
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow input (repeatable).")
-@click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
+@single_option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
 @click.option("--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload.")
 @job_options
 @task_options

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import click
 
-from coterie.cli.options import WORKFLOWS, daemon_options, get_client
+from coterie.cli.options import WORKFLOWS, daemon_options, get_client, single_option
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_text
 from coterie.cli.workflow.secret_options import build_payload
@@ -20,12 +20,12 @@ from coterie_protocols.errors import UserError, format_truncated_list
 @daemon_options
 @click.argument("event")
 @click.option("--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload.")
-@click.option("--ref", metavar="REF", help="Pushed branch, or refs/tags/TAG.")
-@click.option(
+@single_option("--ref", metavar="REF", help="Pushed branch, or refs/tags/TAG.")
+@single_option(
     "--type", "type_", metavar="TYPE", help="Activity type, as in `types`, or the repository_dispatch event type."
 )
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow_dispatch input (repeatable).")
-@click.option("-w", "--workflow", default="", metavar="NAME", help="Trigger only this registered workflow.")
+@single_option("-w", "--workflow", default="", metavar="NAME", help="Trigger only this registered workflow.")
 @click.option(
     "--directory",
     type=click.Path(path_type=Path),

@@ -26,6 +26,7 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.scheduling.trust import describe_origin
+from coterie_protocols.sync.messages import RERUN_JOBS_VERSION
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -90,7 +91,7 @@ class RerunPlanner:
             repeated = self.replica.runs.get(op.rerun.run) if op.rerun else None
             if repeated is not None and repeated.submission is not None:
                 return await self.build_op(repeated, request)
-            request = replace(request, failed=False, job=None)
+            request = replace(request, failed=False, job=None, jobs=())
         template, is_foreign = self._find_template(run), has_foreign_files(run, self.replica)
         if template is not run and self._restores_fetch(template, request):
             return await self.build_op(template, request)  # a rerun keeps the expansions of the run that it names
@@ -103,7 +104,7 @@ class RerunPlanner:
             raise refusal
         if request.secrets and not self._is_own_submission(run):
             self._require_trusted_code(run, submission, request)
-        attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
+        attempt, (job, *others) = self.replica.runs.get_next_attempt(run), self._resolve_jobs(run, submission, request)
         has_rules_v3 = self.replica.members.rules_version >= RULES_V3
         if not has_rules_v3 and any(task.role or task.always for task in op.tasks):
             names = ", ".join(map(self.replica.members.get_name, self.replica.members.outdated))
@@ -111,7 +112,8 @@ class RerunPlanner:
                 f"run {run.id} cannot be rerun while these members have an older release: {names}",
                 "upgrade them, or submit the workflow again",
             )
-        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(template) if has_rules_v3 else None)
+        first = get_first_run(template) if has_rules_v3 else None
+        rerun = Rerun(run.id, attempt, request.failed, job, first, tuple(others))
         self._require_jobs(run, rerun)
         original, submission = submission, replace(submission, git=submission.git.with_pause(request.pause_s))
         if not self._keeps_fetch(run, request):
@@ -172,7 +174,8 @@ class RerunPlanner:
 
     def _restores_fetch(self, original: Run, request: RerunRequest) -> bool:
         """Return whether the rerun of another member's copy of `original` can have the original's authority."""
-        repositories, is_complete = self.replica.coterie.repositories, not (request.failed or request.job)
+        repositories = self.replica.coterie.repositories
+        is_complete = not (request.failed or request.job or request.jobs)
         is_fetched = repositories.is_poller(self.key.peer_id) and repositories.is_fetched(original)
         return is_fetched and is_complete and not request.pause_s
 
@@ -208,17 +211,26 @@ class RerunPlanner:
             raise NothingToRerun(
                 f"run {run.id} has no failed jobs", f"to rerun all jobs: coterie workflow rerun {run.id}"
             )
-        selected = [view for view in views if rerun.job in (view.spec.id, view.spec.job)]
+        selected = [view for view in views if not rerun.jobs.isdisjoint((view.spec.id, view.spec.job))]
         if selected and all(view.status == "skipped" and view.done is None for view in selected):
             raise NothingToRerun(
-                f"{rerun.job} would be skipped again: {selected[0].reason}",
+                f"{', '.join(sorted(rerun.jobs))} would be skipped again: {selected[0].reason}",
                 "rerun the job that it depends on, which also reruns this job",
             )
 
-    def _resolve_job(self, run: Run, submission: Submission, job: str | None) -> str:
+    def _resolve_jobs(self, run: Run, submission: Submission, request: RerunRequest) -> list[str]:
+        """Return the distinct jobs that the request names, or `[""]` if it names none. May raise UserError."""
+        jobs = sorted({self._resolve_job(run, submission, job) for job in (request.job, *request.jobs) if job})
+        if len(jobs) > 1 and (older := self.replica.members.find_older_than(RERUN_JOBS_VERSION)):
+            names = ", ".join(map(self.replica.members.get_name, older))
+            raise UserError(
+                f"several jobs cannot be selected while these members have an older release: {names}",
+                "upgrade them, or rerun one job at a time",
+            )
+        return jobs or [""]
+
+    def _resolve_job(self, run: Run, submission: Submission, job: str) -> str:
         """Resolve the user's job name to a job key, or to the ID of one matrix job. May raise NotFound."""
-        if job is None:
-            return ""
         is_exact = job in run.specs or any(spec.job == job for spec in run.specs.values())
         name_matches = (
             [] if is_exact else [run.specs[id] for name, id in self._iter_job_names(run, submission) if name == job]
