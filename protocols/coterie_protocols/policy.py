@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 from coterie_protocols.errors import UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.formats.commit_ids import COMMIT_ID
+from coterie_protocols.formats.ref_names import shorten_ref
 from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL, PeerId
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 
@@ -122,11 +123,10 @@ def allows_discovered_workflows(allowed: Iterable[str], repository: str, ref: st
     `allowed` has patterns such as `github.com/acme/app@main`. The ref may be short or fully qualified; a pattern
     without a ref matches only the default branch. `repository` must be lowercase and include the host.
     """
-    short_ref = ref.removeprefix("refs/heads/").removeprefix("refs/tags/")
     for pattern in allowed:
         repository_pattern, separator, ref_pattern = pattern.partition("@")
         ref_matches = (
-            matches_pattern(ref_pattern, short_ref) or matches_pattern(ref_pattern, ref)
+            matches_pattern(ref_pattern, shorten_ref(ref)) or matches_pattern(ref_pattern, ref)
             if separator
             else ref == f"refs/heads/{default_branch}"
         )

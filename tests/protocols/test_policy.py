@@ -138,6 +138,8 @@ def test_task_is_allowed_only_if_every_key_allows_it(policy: Policy, task: TaskF
         ("github.com/acme/*@next", "refs/heads/next", True),
         ("github.com/acme/*@v*", "refs/tags/v1", True),
         ("github.com/acme/*@refs/tags/*", "refs/heads/v1", False),
+        ("github.com/acme/*@v*", "refs/heads/refs/tags/v1", False),
+        ("github.com/acme/*@refs/heads/main", "refs/tags/refs/heads/main", False),
         ("github.com/acme/*@*", "refs/heads/a/b", True),
         ("git.example.org/acme/app@*", "refs/heads/main", False),
         ("github.com/acme/ap@*", "refs/heads/main", False),

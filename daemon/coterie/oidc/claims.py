@@ -26,10 +26,12 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_facts import get_top_level_job
+from coterie_protocols.workflow.calls import find_remote_call
 from coterie_protocols.workflow.environments import get_denial_reason
 from coterie_protocols.workflow.job_authority import JobAuthority, get_declared_authority, get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
+from coterie_protocols.workflow.static_contexts import SERVER_URL
 from coterie_protocols.workflow.task_specs import format_environment
 
 CLEANUP_S_MAX: Final = 300
@@ -37,12 +39,13 @@ CLEANUP_S_MAX: Final = 300
 _EVENTS_WITHOUT_ACCOUNT: Final = ("workflow_dispatch", "schedule", "workflow_run")
 """Their actor can be the name of a member or of a commit's author, both of which are self-chosen."""
 _GITHUB_CLAIMS: Final = (
-    *("actor", "actor_id", "base_ref", "event_name", "head_ref", "ref", "ref_type", "repository", "repository_owner"),
-    *("repository_owner_id", "run_attempt", "run_id", "run_number", "sha", "workflow", "workflow_ref", "workflow_sha"),
+    *("actor", "actor_id", "base_ref", "event_name", "head_ref", "ref", "ref_type"),
+    *("run_attempt", "run_id", "run_number", "sha", "workflow", "workflow_sha"),
 )
 CLAIM_NAMES: Final = (
     *("iss", "sub", "aud", "iat", "nbf", "exp", "jti", "environment", "job_workflow_ref", "job_workflow_sha"),
-    *("repository_id", "repository_visibility", "runner_environment", *_GITHUB_CLAIMS),
+    *("repository", "repository_id", "repository_owner", "repository_owner_id", "repository_visibility"),
+    *("runner_environment", "workflow_ref", *_GITHUB_CLAIMS),
 )
 
 
@@ -125,14 +128,19 @@ class ClaimResolver:
             subject = format_subject(repository, "pull_request")
         else:
             subject = format_subject(repository, "ref", submission.git.ref)
+        owner, server = repository.full_name.partition("/")[0], repository.server_url or SERVER_URL
         return {
             **{name: str(github[name]) for name in _GITHUB_CLAIMS},
             **({"environment": environment} if environment else {}),
             "sub": subject,
-            "aud": f"{github['server_url']}/{github['repository_owner']}",
-            "job_workflow_ref": str(context["workflow_ref"]),
+            "aud": f"{server}/{owner}",
+            "workflow_ref": _identify_workflow(submission, repository),
+            "job_workflow_ref": _identify_workflow(workflow.submission, repository),
             "job_workflow_sha": str(context["workflow_sha"]),
+            "repository": repository.full_name,
             "repository_id": repository.id,
+            "repository_owner": owner,
+            "repository_owner_id": repository.owner_id,
             "repository_visibility": repository.visibility or "private",
             "runner_environment": "self-hosted",
         }
@@ -150,6 +158,19 @@ class ClaimResolver:
         # The holder can cancel its own job for a concurrency group, and give that event any time.
         if view.status != "cancelled" or run.invalidation or abs(now_ms - cancelled_ms) > 1000 * CLEANUP_S_MAX:
             raise NotAllowed(f"it has already ended as {view.status}")
+
+
+def _identify_workflow(submission: Submission, repository: Repository) -> str:
+    """Return a workflow as `[SERVER/]OWNER/NAME/PATH@FULL_REF`, or an empty string if the plan has not resolved it."""
+    git, called = submission.git, find_remote_call(submission)
+    if called is None:
+        return f"{repository.full_name}/{submission.plan.file.removeprefix('./')}@{git.ref}"
+    target, name = git.get_call_target(called.version), called.repository
+    if target.server.lower() not in ("", (repository.server_url or SERVER_URL).lower()):
+        name = f"{target.server}/{name}"  # the same name can have another owner there
+    elif name.lower() == git.repository.lower():
+        name = repository.full_name
+    return f"{name}/{called.path}@{target.ref}" if target.ref else ""
 
 
 def _require_conditions(

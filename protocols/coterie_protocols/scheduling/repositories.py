@@ -73,6 +73,14 @@ class Repository:
     """The Unix time in milliseconds since which comments on pull requests can be commands, or `off`."""
     reuse_results: str = ""
     """`true` if a job takes the result of an identical earlier one instead of running."""
+    owner: str = ""
+    """The owner of an added repository as `NAME ID`, with the forge's numeric ID. Read it through `owner_id`."""
+
+    @property
+    def owner_id(self) -> str:
+        """The owner's ID, or an empty string. An older poller records a transfer without updating `owner`."""
+        name, _, id_ = self.owner.partition(" ")
+        return id_ if self.full_name.startswith(f"{name}/") else ""
 
     @property
     def bound_name(self) -> str:

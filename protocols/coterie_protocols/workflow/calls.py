@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.diagnostics import Diagnostics
 from coterie_protocols.workflow.expressions.template import OPEN
 from coterie_protocols.workflow.expressions.values import fold_case, to_text
@@ -73,12 +74,15 @@ class CalledWorkflowCollector:
 
 
 def format_workflow_ref(submission: Submission) -> str:
-    """Return the workflow's reference as `owner/repository/path@ref`."""
+    """Return the workflow's reference as `owner/repository/path@ref`. A call's ref is as written in `uses`."""
     file, git = submission.plan.file, submission.git
-    # A workflow from another repository already has this format.
-    if git.workflow_ref and not file.startswith("./"):
-        return file
-    return f"{git.repository}/{file.removeprefix('./')}@{git.ref}"
+    return file if find_remote_call(submission) else f"{git.repository}/{file.removeprefix('./')}@{git.ref}"
+
+
+def find_remote_call(submission: Submission) -> RepositoryAction | None:
+    """Return the reference by which the workflow was called, unless the workflow is part of the run's commit."""
+    reference = read_reference(submission.plan.file) if submission.git.workflow_ref else None
+    return reference if isinstance(reference, RepositoryAction) else None
 
 
 def get_declared_outputs(submission: Submission, job: PlannedJob) -> tuple[str, ...]:

@@ -6,13 +6,12 @@ from typing import Final
 
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
+from coterie_protocols.formats.ref_names import BRANCH_PREFIX, TAG_PREFIX, shorten_ref
 from coterie_protocols.names import PeerId
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, join_approvers, split_approvers
 from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
 
 PATTERNS_MAX: Final = 64
-BRANCH_PREFIX: Final = "refs/heads/"
-TAG_PREFIX: Final = "refs/tags/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,8 +43,8 @@ class EnvironmentRules:
         """
         if not self.restricts_refs:
             return True
-        patterns, prefix = (self.tags, TAG_PREFIX) if ref.startswith(TAG_PREFIX) else (self.branches, BRANCH_PREFIX)
-        return bool(ref) and find_including_pattern(patterns, ref.removeprefix(prefix)) is not None
+        patterns = self.tags if ref.startswith(TAG_PREFIX) else self.branches
+        return bool(ref) and find_including_pattern(patterns, shorten_ref(ref)) is not None
 
     def explain_denial(self, name: str, ref: str) -> str:
         """Return why the environment `name` does not allow a ref."""

@@ -5,7 +5,7 @@ Plans, registrations, requests and saved local runs store it under `git`, as an 
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final, Self, dataclass_transform
 
 from coterie_protocols.clock.provenance import Provenance, parse_provenance_untrusted, provenance_to_value
@@ -20,6 +20,17 @@ _RESTRICTED_KEY: Final = "restricted_environments"
 _PEOPLE_KEY: Final = "upstream_people"
 _PAUSE_KEY: Final = "pause_s"
 _PAUSE_CHARS_MAX: Final = 256
+
+
+@dataclass(frozen=True, slots=True)
+class CallTarget:
+    """What the `OWNER/NAME@REF` of a call was resolved to. An empty string means unknown."""
+
+    commit: str
+    ref: str
+    """The full ref, or the ID of a pinned commit."""
+    server: str
+    """The URL of the server on which the repository was looked up, unless the machine's own files provided it."""
 
 
 class _Entry:
@@ -138,6 +149,8 @@ class RunMetadata(_StringMap):
     """In a shadow run, the keys of the jobs that appear to push, separated by spaces."""
     called_commits: str = _entry()
     """The commits of the called workflows from other repositories, as `OWNER/NAME@REF=COMMIT` separated by spaces."""
+    called_refs: str = _entry()
+    """Like `called_commits`, with `FULL_REF@SERVER` as values. Releases before 0.5.0 do not record it."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
 
@@ -160,13 +173,19 @@ class RunMetadata(_StringMap):
         text = json.dumps(provenance_to_value(provenance), sort_keys=True, separators=(",", ":"))
         return self._replace(_PROVENANCE_KEY, text)
 
-    def with_called_commits(self, commits: Mapping[str, str]) -> Self:
-        return self._replace("called_commits", " ".join(map("=".join, sorted(commits.items()))) or None)
+    def with_call_targets(self, targets: Mapping[str, CallTarget]) -> Self:
+        commits = " ".join(f"{version}={targets[version].commit}" for version in sorted(targets))
+        refs = " ".join(f"{version}={targets[version].ref}@{targets[version].server}" for version in sorted(targets))
+        return self._replace("called_commits", commits or None)._replace("called_refs", refs or None)
 
-    def get_called_commit(self, version: str) -> str:
-        """Return the commit of a called workflow's `OWNER/NAME@REF`, or an empty string."""
-        pairs = (item.rpartition("=") for item in self.called_commits.split())
-        return next((commit for name, _, commit in pairs if name == version), "")
+    def get_call_target(self, version: str) -> CallTarget:
+        """Return what a called workflow's `OWNER/NAME@REF` meant when the run was planned."""
+        commit, resolved = (
+            next((item.removeprefix(f"{version}=") for item in text.split() if item.startswith(f"{version}=")), "")
+            for text in (self.called_commits, self.called_refs)
+        )
+        ref, _, server = resolved.partition("@")
+        return CallTarget(commit, ref, server)
 
     def without_fetch(self) -> Self:
         """Return the metadata of a run that has the files of this one, but not the authority of a fetched commit."""

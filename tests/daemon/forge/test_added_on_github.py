@@ -33,6 +33,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.trust import get_declared_origin, get_planned_origin
 from coterie_protocols.sync.messages import VERSION
 from support.fake_forge.forge import FakeForge
+from support.fake_forge.rest import OWNER_ID
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
 from support.relay_harness import open_relayed_job
@@ -706,3 +707,10 @@ async def test_a_workflow_run_knows_its_owner_and_commit(harness: RepositoryHarn
     subject = plans["push"].payload["head_commit"]["message"].partition("\n")[0]
     assert subject
     assert plans["workflow_run"].git.title == subject  # the `head_commit.message` for its own followers
+
+
+async def test_the_record_has_the_id_of_the_owner(harness: RepositoryHarness, github: FakeForge) -> None:
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    await harness.poll()
+    [repository] = harness.replica.coterie.repositories
+    assert repository.owner_id == str(OWNER_ID)

@@ -253,3 +253,10 @@ async def test_an_unrelated_directory_cannot_take_a_name(harness: RepositoryHarn
 async def test_an_invalid_location_is_rejected(harness: RepositoryHarness, location: str) -> None:
     with pytest.raises(UserError, match=r"invalid repository URL|is not a directory"):
         await harness.service.add(location, "", "", None)
+
+
+async def test_a_dispatch_of_a_full_ref_runs_no_ref_that_is_named_like_it(harness: RepositoryHarness) -> None:
+    work = await add(harness, f"on: workflow_dispatch\n{JOBS}")
+    work.git("branch", "refs/tags/v1")
+    (outcome,) = await harness.trigger(TriggerRequest("workflow_dispatch", {"ref": "refs/tags/v1"}, workflow="ci.yml"))
+    assert "has no branch or tag refs/tags/v1" in outcome.reason

@@ -13,7 +13,7 @@ from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.call_tasks import format_opening_name
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
-from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
 from coterie_protocols.workflow.task_specs import format_placeholder_id
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, run_of, spec
 from simulation.memory_files import MemoryFiles
@@ -25,7 +25,9 @@ STEPS = "runs-on: x, steps: [{run: x}]"
 ALLOWED = "permissions: {id-token: write}"
 UNPROTECTED = EnvironmentRules(protected=False)
 CALLED = "./.github/workflows/called.yml"
-TAGGED = "acme/app/.github/workflows/called.yml@v1"
+PATH = "acme/app/.github/workflows/called.yml"
+TAGGED, ON_MAIN = f"{PATH}@v1", f"{PATH}@refs/heads/main"
+OTHER_SHA = "b" * 40
 EVENTS = """{
   push: , pull_request_target: , workflow_dispatch: , schedule: [cron: 0 0 * * *], workflow_run: {workflows: [a]} }"""
 
@@ -42,7 +44,7 @@ class Scene:
         self.directory, self.history, self.blobs = directory, EventBuilder(), MemoryFiles()
         self.history.write(SIGNER, *build_notes(key(SIGNER).peer_id, repository))
         text = f"on: {EVENTS}\njobs: {{{jobs}}}"
-        files = dict.fromkeys((CALLED, TAGGED), f"on: workflow_call\njobs: {{{called}}}") if called else {}
+        files = dict.fromkeys((CALLED, TAGGED, ON_MAIN), f"on: workflow_call\njobs: {{{called}}}") if called else {}
         op = plan_run(
             PeerHarness(self.history, version=VERSION).replica, self.blobs, text, rules, files=files, **changes
         )
@@ -199,12 +201,30 @@ async def test_a_plan_cannot_hide_its_environment_from_the_shared_rules(tmp_path
     assert "do not name" in await scene.get_denial(scene.claim())
 
 
+def resolve_to(ref: str, server: str = "https://forge.test", written: str = "v1") -> RunMetadata:
+    return MAIN.with_call_targets({f"acme/app@{written}": CallTarget(OTHER_SHA, ref, server)})
+
+
 @pytest.mark.parametrize(
-    ("uses", "ref", "sha"),
-    [(CALLED, "acme/app/.github/workflows/called.yml@refs/heads/main", MAIN.sha), (TAGGED, TAGGED, "")],
+    ("uses", "git", "ref", "sha"),
+    [
+        (CALLED, resolve_to("refs/heads/main", written="refs/heads/main"), f"{PATH}@refs/heads/main", MAIN.sha),
+        (ON_MAIN, resolve_to("refs/heads/main", written="refs/heads/main"), ON_MAIN, OTHER_SHA),
+        (TAGGED, resolve_to("refs/tags/v1"), f"{PATH}@refs/tags/v1", OTHER_SHA),
+        (TAGGED, resolve_to("refs/heads/v1", ""), f"{PATH}@refs/heads/v1", OTHER_SHA),
+        (
+            TAGGED,
+            resolve_to("refs/tags/v1", "https://other.test"),
+            f"https://other.test/{PATH}@refs/tags/v1",
+            OTHER_SHA,
+        ),
+        (TAGGED, MAIN, "", ""),
+        (ON_MAIN, MAIN | RunMetadata(called_commits=f"acme/app@refs/heads/main={OTHER_SHA}"), "", OTHER_SHA),
+    ],
+    ids=["local", "own-ref", "tag", "branch-in-mirror", "other-server", "overridden", "planned-by-0.4.0"],
 )
-async def test_a_called_job_names_its_own_workflow(tmp_path, uses, ref, sha):
-    scene = Scene(tmp_path, f"call: {{uses: {uses}, {ALLOWED}}}", called=f"t: {{{STEPS}}}")
+async def test_a_called_job_names_the_workflow_that_was_resolved(tmp_path, uses, git, ref, sha):
+    scene = Scene(tmp_path, f"call: {{uses: {uses}, {ALLOWED}}}", called=f"t: {{{STEPS}}}", git=git)
     claims = await scene.get_claims(scene.claim_called())
     assert (claims["job_workflow_ref"], claims["job_workflow_sha"]) == (ref, sha)
     assert claims["workflow_ref"] == "acme/app/.github/workflows/ci.yml@refs/heads/main"
@@ -250,3 +270,25 @@ async def test_a_computed_environment_is_escaped_and_keeps_its_rules(tmp_path):
     assert claims["environment"] == "x%:ref:refs/heads/main"
     scene, claimed = pick("Tagged")
     assert "restricted to the tag" in await scene.get_denial(claimed)
+
+
+@pytest.mark.parametrize("uses", [CALLED, TAGGED])
+@pytest.mark.parametrize(("owner", "owner_id"), [("new 8", "8"), ("acme 7", "")], ids=["current", "older-poller"])
+async def test_the_claims_about_a_transferred_repository_come_from_its_record(tmp_path, uses, owner, owner_id):
+    changes = {
+        "repository": replace(REPOSITORY, full_name="new/tool", owner=owner, visibility="public"),
+        "git": resolve_to("refs/heads/main") | RunMetadata(repository_owner_id="7"),
+    }
+    scene = Scene(tmp_path, f"call: {{uses: {uses}, {ALLOWED}}}", called=f"t: {{{STEPS}}}", **changes)
+    claims = await scene.get_claims(scene.claim_called())
+    expected = {
+        "sub": "repo:new/tool@0a1b:ref:refs/heads/main",
+        "aud": "https://forge.test/new",
+        "repository": "new/tool",
+        "repository_owner": "new",
+        "repository_owner_id": owner_id,
+        "repository_visibility": "public",
+        "workflow_ref": "new/tool/.github/workflows/ci.yml@refs/heads/main",
+        "job_workflow_ref": "new/tool/.github/workflows/called.yml@refs/heads/main",
+    }
+    assert {name: claims[name] for name in expected} == expected

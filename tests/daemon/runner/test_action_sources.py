@@ -6,17 +6,20 @@ import subprocess
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 import trio
 
 from coterie.runner.actions.action_errors import ActionNotFound
+from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_git import FETCH_S_MAX
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.fake_web_server import Reply, serve_fake_web
@@ -419,3 +422,80 @@ async def test_an_action_on_another_server_is_never_taken_from_a_mirror(hub: Pat
         await download_action_file(sources, tmp_path / "out", uses)
     with pytest.raises(ActionNotFound, match="untrusted jobs can use only"):
         await download_action_file(ActionSources(url=hub.as_uri(), is_trusted=False), tmp_path / "out", uses)
+
+
+async def resolve(sources: ActionSources, directory: Path, ref: str) -> tuple[str, str]:
+    """Return the commit and the full ref that a download of `me/hello` records."""
+    sources = replace(sources, commits={})
+    await download_action_file(sources, Path(mkdtemp(dir=directory)), f"me/hello@{ref}")
+    (commit,) = sources.commits.values()
+    return commit.id, commit.ref
+
+
+@pytest.mark.parametrize("kind", ["mirror", "clone", "url", "offline"])
+async def test_a_full_ref_means_exactly_that_ref(hub: Path, tmp_path: Path, kind: str) -> None:
+    repository = hub / "me/hello"
+    first, second = git(repository, "rev-parse", "v1^{commit}", "main").split()
+    for name in ("refs/heads/main", "refs/heads/missing"):
+        git(repository, "update-ref", f"refs/heads/{name}", first)
+        git(repository, "update-ref", f"refs/tags/{name}", first)
+    git(repository, "update-ref", f"refs/heads/{first}", second)
+    git(tmp_path, "clone", "-q", str(repository), "clone/me/hello")
+    mirrors = {"mirror": hub, "clone": tmp_path / "clone"}.get(kind)
+    sources = ActionSources(mirrors=mirrors, url=hub.as_uri(), cache=tmp_path / "cache")
+    expected = {
+        "main": (second, "refs/heads/main"),
+        "refs/heads/main": (second, "refs/heads/main"),
+        "v1": (first, "refs/tags/v1"),
+        "refs/tags/v1": (first, "refs/tags/v1"),
+        "refs/heads/v1": (second, "refs/heads/v1"),
+        "refs/heads/refs/heads/main": (first, "refs/heads/refs/heads/main"),
+        first: (first, first),
+    }
+    if kind == "offline":
+        for ref in expected:
+            await resolve(sources, tmp_path, ref)
+        await trio.Path(hub).rename(tmp_path / "gone")
+    assert {ref: await resolve(sources, tmp_path, ref) for ref in expected} == expected
+    for ref in ("refs/heads/missing", "refs/tags/main"):
+        with pytest.raises(ActionNotFound):
+            await resolve(sources, tmp_path, ref)
+
+
+async def test_a_resolution_that_an_older_release_cached_identifies_no_ref(hub: Path, tmp_path: Path) -> None:
+    sources = ActionSources(url=hub.as_uri(), cache=tmp_path / "cache")
+    commit, _ = await resolve(sources, tmp_path, "v1")
+    for name in ("v1", "refs%2Fheads%2Fmain"):
+        (tmp_path / "cache/me/hello/refs" / name).write_text(commit)
+    await trio.Path(hub).rename(tmp_path / "gone")
+    assert await resolve(sources, tmp_path, "v1") == (commit, "")
+    with pytest.raises(ActionNotFound):
+        await resolve(sources, tmp_path, "refs/heads/main")
+
+
+async def test_a_version_is_resolved_once_for_all_calls(hub: Path, tmp_path: Path) -> None:
+    (hub / "ME").symlink_to("me")
+    text = "on: push\njobs: {a: {uses: me/hello/action.yml@main}, b: {uses: ME/hello/action.yml@main}}"
+
+    def move_ref(_: str) -> None:
+        git(hub / "me/hello", "tag", "--force", "main", "refs/tags/v1")
+
+    sources = ActionSources(url=hub.as_uri(), cache=tmp_path / "cache", commits={})
+    files = await load_called_workflows(text, {}.get, sources, tmp_path / "out", move_ref)
+    assert list(files.values()) == [HELLO % "two"] * 2
+    assert sources.commits["me/hello@main"].ref == "refs/heads/main"
+
+
+@pytest.mark.parametrize(("is_fetched", "version"), [(True, "sub-one"), (False, "sub-two")])
+async def test_a_called_workflows_own_actions_come_from_the_commit_that_a_poller_resolved(
+    hub: Path, tmp_path: Path, is_fetched: bool, version: str
+) -> None:
+    settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, actions=ActionSources(mirrors=hub))
+    harness, planned = RunnerHarness(tmp_path, settings), git(hub / "me/hello", "rev-parse", "main~")
+    task = harness.make_task(make_single_job_workflow("- uses: $/sub"))
+    plan = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
+    metadata = plan.git.with_call_targets({"me/hello@main": CallTarget(planned, "refs/heads/main", "")})
+    metadata = metadata.with_provenance(Provenance("r", "git", is_fetched=is_fetched)) | RunMetadata(workflow_ref="x")
+    plan = replace(plan, git=metadata, plan=replace(plan.plan, file="me/hello/.github/workflows/a.yml@main"))
+    await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
+    assert f"echo {version}" in harness.log.text

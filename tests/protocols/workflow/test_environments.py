@@ -200,3 +200,10 @@ def test_rules_round_trip_and_invalid_ones_are_rejected() -> None:
     for value in ({"branches": ["[a"]}, {"tags": "v*"}, {"approvers": [7]}, []):
         with pytest.raises(BadMessage):
             parse_rules_untrusted(value)
+
+
+def test_a_ref_that_is_named_like_a_full_ref_does_not_match_as_that_ref() -> None:
+    rules = EnvironmentRules(branches=("refs/heads/main", "refs/pull/*/merge"), tags=("refs/tags/v*",))
+    assert rules.allows("refs/pull/1/merge")
+    posing = ("refs/heads/refs/heads/main", "refs/heads/refs/pull/1/merge", "refs/tags/refs/tags/v1")
+    assert not any(map(rules.allows, posing))

@@ -17,6 +17,7 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
+from coterie.runner.actions.action_git import LocalCommit
 from coterie.runner.actions.action_sources import ActionSources, RemoteFinder
 from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.source.extraction import is_pack_only
@@ -53,7 +54,7 @@ from coterie_protocols.workflow.registration import (
     build_precedence_key,
 )
 from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
-from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.shadow_runs import skip_jobs_with_effects
@@ -162,15 +163,16 @@ class Submitter:
     ) -> SubmitRequest:
         """Add all called reusable workflows to the request, including remote ones. May raise UserError."""
         if WORKFLOWS_DIR not in request.text and not request.files:
-            return replace(request, files={}, git=request.git.with_called_commits({}))
+            return replace(request, files={}, git=request.git.with_call_targets({}))
         self._work_dir.mkdir(parents=True, exist_ok=True)
         authority = derive_authority(request.event, request.payload, request.git)
         sources = self.sources if authority.is_trusted else self.sources.for_untrusted()
         sources = sources.with_shared(find_shared if authority.reads_shared_actions else None, request.git)
-        sources = replace(sources, commits=(commits := dict[str, str]()))
+        sources = replace(sources, commits=(commits := dict[str, LocalCommit]()))
         with create_temporary_tree(self._work_dir, "called-") as staging_dir:
             files = await load_called_workflows(request.text, request.files.get, sources, staging_dir, log.info)
-        return replace(request, files=files, git=request.git.with_called_commits(commits))
+        targets = {version: CallTarget(commit.id, commit.ref, commit.server) for version, commit in commits.items()}
+        return replace(request, files=files, git=request.git.with_call_targets(targets))
 
     @property
     def values_revision(self) -> int:

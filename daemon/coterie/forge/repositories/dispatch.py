@@ -29,6 +29,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import Person
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.formats.ref_names import expand_ref, shorten_ref
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.chains import OutdatedTransition
 from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC
@@ -159,15 +160,16 @@ class Dispatcher:
         async with self.sync.states.setdefault(subscription.repository.id, SyncState(subscription)).lock:
             git = await subscription.fetch(())
         refs, wanted = await read_refs(git), request.ref or subscription.default_ref
-        short = wanted.removeprefix(BRANCH)
-        ref = next((ref for ref in (wanted, BRANCH + short, TAG + short) if ref in refs), None)
-        if ref is None:
-            raise NotFound(f"{name} has no branch or tag {short}", "push it first")
-        if shadows_pull_request(ref):
+        # Clients put the prefix of branches before every short name, also that of a tag.
+        short = shorten_ref(wanted) if wanted.startswith(BRANCH) else wanted
+        ref = next((ref for ref in expand_ref(short, BRANCH, TAG) if ref in refs), None)
+        if shadows_pull_request(ref or BRANCH + short):
             raise NotAllowed(
                 f"{short} of {name} is named like a pull request's ref, so it can have a fork's unapproved commit",
                 "push the commit to a branch with another name",
             )
+        if ref is None:
+            raise NotFound(f"{name} has no branch or tag {short}", "push it first")
         if not subscription.allows(ref):
             raise NotAllowed(
                 f"{short} of {name} is not among the watched or allowed refs", "see: coterie repository list"

@@ -230,7 +230,8 @@ class RepositorySync:
                 "give it the role `submit`, and `work` or `admin`",
             )
         if is_leader:
-            await self.record(repository)
+            owner = (await subscription.describe()).get("owner")
+            await self.record(replace(repository, owner=f"{owner['login']} {owner['id']}") if owner else repository)
         overdue = state.open_records.list_overdue(self.starter.peer, repository.id)
         try:
             state.fetch_error = None
@@ -330,6 +331,8 @@ class RepositorySync:
         A poll leaves the options as they are, because a user may have changed them since it began.
         """
         recorded = self.replica.coterie.repositories.get(repository.id)
+        if recorded is not None and not repository.owner:
+            repository = replace(repository, owner=recorded.owner)
         if recorded is not None and not sets_options:
             repository = repository.with_options_of(recorded)
         if recorded is not None and build_name_prefix(recorded) != build_name_prefix(repository):

@@ -360,15 +360,17 @@ async def load_called_workflows(
     replacement from the name, the reason and the workflows loaded so far. Raise UserError if a repository cannot be
     resolved, which is a CalledWorkflowUnavailable if the failure is temporary.
     """
-    called = CalledWorkflowCollector(text)
+    called, roots = CalledWorkflowCollector(text), dict[str, Path]()
     for name in called.iter_pending():
         content = None
         if name.startswith("./"):
             content = read_local(name)
         elif isinstance(reference := read_reference(name), RepositoryAction):
             try:
-                directory = sources.find_override(reference) or await sources.download(reference, staging_dir, write)
-                content = read_workflow_in_tree(directory, reference.path)
+                # One version is one commit, however it is spelled, and even if its ref moves meanwhile.
+                root = roots.get(reference.version) or sources.find_override(reference)
+                roots[reference.version] = root or await sources.download(reference, staging_dir, write)
+                content = read_workflow_in_tree(roots[reference.version], reference.path)
             except TemporaryFetchError as error:
                 if fallback is None or not isinstance(error, ActionUnreachable):
                     raise CalledWorkflowUnavailable(str(error), reference.host) from None

@@ -15,6 +15,7 @@ from coterie.runner.actions.action_errors import ActionNotFound
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.formats.commit_ids import is_commit_id
+from coterie_protocols.formats.ref_names import BRANCH_PREFIX, TAG_PREFIX, expand_ref
 from coterie_protocols.workflow.action_reference import RepositoryAction
 
 QUERY_S_MAX: Final = 30.0
@@ -34,31 +35,39 @@ class MissingRef(GitFailed):
 
 @dataclass(frozen=True, slots=True)
 class LocalCommit:
-    """A commit in a local repository."""
+    """A commit in a local repository.
+
+    `ref` is the full ref or the commit ID that selected it, if that is known. `server` is the base URL at which its
+    repository was looked up by name, if any.
+    """
 
     git_dir: Path
     id: str
+    ref: str
+    server: str = ""
 
 
-async def resolve_local_ref(git_dir: Path, action: RepositoryAction) -> str:
-    """Resolve the action's ref to a commit, preferring tags to branches as Git does.
+def _list_full_refs(action: RepositoryAction) -> list[str]:
+    """Return the refs that `uses` can mean, preferring tags to branches as Git does. No ref can pose as a commit."""
+    return [] if is_commit_id(action.ref) else expand_ref(action.ref, TAG_PREFIX, BRANCH_PREFIX)
 
-    Raise GitFailed or ActionNotFound on failure.
-    """
+
+async def resolve_local_ref(git_dir: Path, action: RepositoryAction) -> LocalCommit:
+    """Resolve the action's ref in a mirror or a clone. Raise GitFailed or ActionNotFound on failure."""
     format_options = ("--format=%(refname) %(if)%(*objectname)%(then)%(*objectname)%(else)%(objectname)%(end)",)
-    names = [f"refs/{kind}/{action.ref}" for kind in ("tags", "heads", "remotes/origin")]
-    output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
-    commits = dict(line.split(" ", 1) for line in output.split("\n") if line)
-    ref_commit = next((commits[name] for name in names if name in commits), None)
-    if ref_commit is not None and not is_commit_id(action.ref):  # a tag must not pose as a pinned commit
-        return ref_commit
+    for ref in _list_full_refs(action):
+        names = ref, re.sub(f"^{BRANCH_PREFIX}", "refs/remotes/origin/", ref)
+        output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
+        commits = dict(line.split(" ", 1) for line in output.split("\n") if line)
+        if commit := commits.get(names[0]) or commits.get(names[1]):
+            return LocalCommit(git_dir, commit, ref)
     if not (is_commit_id(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
         raise GitFailed(f"unable to find version `{action.ref}`")
     commit = await git(
         "--git-dir", str(git_dir), "rev-parse", "--verify", f"{action.ref}^{{commit}}", timeout_s=QUERY_S_MAX
     )
     _require_full_sha(action, commit.strip())
-    return commit.strip()
+    return LocalCommit(git_dir, action.ref, action.ref)
 
 
 def _require_full_sha(action: RepositoryAction, commit: str) -> None:
@@ -69,16 +78,17 @@ def _require_full_sha(action: RepositoryAction, commit: str) -> None:
         )
 
 
-async def resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[str, str] | None) -> str:
-    """Resolve the action's ref to a commit in the repository at `url`. Raise GitFailed if that cannot be read."""
-    names = [f"refs/tags/{action.ref}^{{}}", f"refs/tags/{action.ref}", f"refs/heads/{action.ref}"]
+async def resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[str, str] | None) -> tuple[str, str]:
+    """Return the commit and the full ref that the action has at `url`. Raise GitFailed if that cannot be read."""
+    refs = _list_full_refs(action)
+    names = [name for ref in refs for name in (f"{ref}^{{}}", ref)] or ["HEAD"]  # a commit still needs access
     output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX, base_env=env)
     if is_commit_id(action.ref):
-        return action.ref
+        return action.ref, action.ref
     commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.split("\n") if line)}
-    ref_commit = next((commits[name] for name in names if name in commits), None)
-    if ref_commit is not None:
-        return ref_commit
+    for ref in refs:
+        if ref in commits:
+            return commits.get(f"{ref}^{{}}", commits[ref]), ref
     if _SHORT_COMMIT.fullmatch(action.ref):
         raise ActionNotFound(
             f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is not a tag or branch. "
@@ -93,8 +103,8 @@ async def fetch_once(
     cache_dir: Path,
     build_environment: Callable[[], Awaitable[Mapping[str, str] | None]],
     is_public: bool = False,
-) -> LocalCommit:
-    """Fetch a commit atomically, unless it is cached. If several processes race, the first to finish wins."""
+) -> Path:
+    """Fetch a commit atomically unless it is cached, and return its Git directory. The first of a race wins."""
     git_dir = cache_dir / f"{commit}.git"
     if not git_dir.exists():
         from coterie.runner.job_helpers.git_program import build_init_options  # lazy: most jobs fetch nothing
@@ -108,7 +118,7 @@ async def fetch_once(
                 (staging_dir / PUBLIC_COMMIT_MARKER).write_text(url)
         _prune_unused(cache_dir)
     os.utime(git_dir)
-    return LocalCommit(git_dir, commit)
+    return git_dir
 
 
 async def _fetch_commit(git_dir: Path, url: str, commit: str, env: Mapping[str, str] | None) -> None:

@@ -4,7 +4,7 @@ Fetched actions are stored under `cache`, in one bare repository per commit:
 
     cache/owner/name/<commit>.git           created atomically and never modified
     cache/owner/name/<commit>.git/public    the URL from which the commit was fetched without credentials
-    cache/owner/name/refs/<ref>             the last known commit of a tag or branch, for offline use
+    cache/owner/name/refs/<ref>             the last known commit and full ref of a name, for offline use
     cache/owner/name/refs/@public           the URL from which the repository was last read without credentials
 
 A commit without `public` may be private: it was fetched with credentials, or by an older release. Untrusted jobs fetch
@@ -68,6 +68,7 @@ _ACCESS_DENIED: Final = re.compile(
     "|transport '.*' not allowed"
 )
 _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
+_REMOTE_URLS: Final = ("https://", "http://", "git://", "ssh://")
 _PUBLIC_MARKER: Final = "refs/@public"
 _CREDENTIALS_HINT: Final = (
     "Actions are fetched without this machine's Git credentials. For a private action, share it in its repository's "
@@ -130,8 +131,10 @@ class ActionSources:
     local_owner: str = ""
     """An owner whose shared repositories take precedence, because its name at `url` may be someone else's."""
     trace: JobTrace | None = field(default=None, compare=False)
-    commits: dict[str, str] | None = field(default=None, compare=False)
+    commits: dict[str, LocalCommit] | None = field(default=None, compare=False)
     """If set, receives the commit of each downloaded `RepositoryAction.version`."""
+    pins: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The commit to download for a `RepositoryAction.version`, wherever its ref points now."""
 
     def with_shared(self, find_shared: RemoteFinder | None, run: RunMetadata) -> "ActionSources":
         """Return the sources for a run that can use what `find_shared` provides."""
@@ -142,7 +145,7 @@ class ActionSources:
     def for_untrusted(self) -> "ActionSources":
         """Return the sources for a job that may read only what is public."""
         public = replace(self, url=_USER_INFO.sub("", self.url), uses_credentials=False, is_trusted=False)
-        is_remote = self.url.startswith(("https://", "http://", "git://", "ssh://"))
+        is_remote = self.url.startswith(_REMOTE_URLS)
         if self.are_mirrors_public or not (self.overrides or self.mirrors or (self.url and not is_remote)):
             return public
         return replace(public, overrides={}, mirrors=None, url=public.url if is_remote else "", has_withheld=True)
@@ -188,9 +191,9 @@ class ActionSources:
                 self.trace.block(f"its machine overrides {action.repository}")
             await trio.to_thread.run_sync(_copy, override, dest)
             return
-        commit = await self._resolve_commit(action, write)
+        commit = await self._resolve_commit(replace(action, ref=self.pins.get(action.version) or action.ref), write)
         if self.commits is not None:
-            self.commits[action.version] = commit.id
+            self.commits[action.version] = commit
         if self.trace is not None and action.ref != commit.id:
             self.trace.record_input(f"action {action}", commit.id)
         write(f"Download action repository '{action.repository}@{action.ref}' (SHA:{commit.id})")
@@ -213,7 +216,7 @@ class ActionSources:
         mirror = None if action.host else self.find_mirror(action.owner, action.name)
         if mirror is not None:
             try:
-                return LocalCommit(mirror, await resolve_local_ref(mirror, action))
+                return await resolve_local_ref(mirror, action)
             except GitFailed as error:
                 raise ActionNotFound(f"Unable to resolve action `{action}` in {mirror}: {error}") from None
         if not self.url or self.cache is None:
@@ -251,21 +254,22 @@ class ActionSources:
     async def _fetch_cached(
         self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]
     ) -> LocalCommit:
-        url = f"{action.scheme}://{action.location}" if action.host else f"{self.url.rstrip('/')}/{action.repository}"
+        server = f"{action.scheme}://{action.host}" if action.host else self.url.rstrip("/")
+        url = f"{server}/{action.repository}"
         ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
         plain_url, pinned = _USER_INFO.sub("", url), action.ref if is_commit_id(action.ref) else ""
         is_public = _is_marked(marker, plain_url)
         has_credentials = self.uses_credentials or url != plain_url
-        commit = pinned if is_public or has_credentials else ""
+        commit = ref = pinned if is_public or has_credentials else ""
         try:
             if not commit:
-                commit = await resolve_remote_ref(url, action, await self._build_environment())
+                commit, ref = await resolve_remote_ref(url, action, await self._build_environment())
                 if not is_public and not has_credentials:
                     _write_atomically(marker, plain_url)
         except GitFailed as error:
             if isinstance(error, MissingRef):  # a withdrawn version must not return during an outage either
                 ref_file.unlink(missing_ok=True)
-            commit = pinned or (ref_file.read_text().strip() if ref_file.exists() else "")
+            commit, ref = (pinned, pinned) if pinned else _read_last_resolution(ref_file, action)
             if is_denied := _ACCESS_DENIED.search(str(error)):
                 marker.unlink(missing_ok=True)
             if is_denied or not (is_public or self.is_trusted) or not (cache_dir / f"{commit}.git").exists():
@@ -279,11 +283,11 @@ class ActionSources:
         if not self.is_trusted and git_dir.exists() and not _is_marked(git_dir / PUBLIC_COMMIT_MARKER, plain_url):
             cache_dir = cache_dir.with_name(f"{cache_dir.name}@public")
         try:
-            fetched = await fetch_once(url, commit, cache_dir, self._build_environment, is_public=not has_credentials)
+            git_dir = await fetch_once(url, commit, cache_dir, self._build_environment, is_public=not has_credentials)
         except GitFailed as error:
             raise self._build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
-        _write_atomically(ref_file, commit)
-        return fetched
+        _write_atomically(ref_file, f"{commit} {ref}")
+        return LocalCommit(git_dir, commit, ref, _USER_INFO.sub("", server) if server.startswith(_REMOTE_URLS) else "")
 
     async def _build_environment(self) -> Mapping[str, str] | None:
         return None if self.uses_credentials else await build_anonymous_environment()
@@ -339,12 +343,21 @@ async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_d
         return await build_anonymous_environment() | build_authorization_environment(remote.authorization) | bypass
 
     try:
-        commit = await resolve_remote_ref(remote.url, action, await build_environment())
-        return await fetch_once(remote.url, commit, cache_dir, build_environment)
+        commit, ref = await resolve_remote_ref(remote.url, action, await build_environment())
+        return LocalCommit(await fetch_once(remote.url, commit, cache_dir, build_environment), commit, ref)
     except GitFailed as error:
         if _ACCESS_DENIED.search(str(error)):
             return None
         raise _classify(str(error))(f"Unable to fetch the private action `{action}`: {error}") from None
+
+
+def _read_last_resolution(ref_file: Path, action: RepositoryAction) -> tuple[str, str]:
+    """Return the cached commit and full ref, or empty strings.
+
+    The entries of releases before 0.5.0 have no full ref. Under the name of one, they have another ref's commit.
+    """
+    commit, _, ref = (ref_file.read_text().strip() if ref_file.exists() else "").partition(" ")
+    return ("", "") if action.ref.startswith("refs/") and ref != action.ref else (commit, ref)
 
 
 def _classify(message: str) -> type[ActionNotFound]:

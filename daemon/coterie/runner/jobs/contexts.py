@@ -17,8 +17,7 @@ from coterie.system.machine import get_architecture
 from coterie_protocols.names import Cid, PeerId, RunId, Status
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
-from coterie_protocols.workflow.calls import format_workflow_ref
+from coterie_protocols.workflow.calls import find_remote_call, format_workflow_ref
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
 from coterie_protocols.workflow.static_contexts import build_strategy_context, get_host_urls
@@ -196,13 +195,11 @@ def build_job_context(config: JobConfig, status: str) -> dict[str, Json]:
     ref, git = format_workflow_ref(config.submission), config.submission.git
     run_repository = git.repository
     repository = run_repository if ref.startswith(f"{run_repository}/") else "/".join(ref.split("/")[:2])
-    is_run_commit = repository == run_repository and ref.endswith((f"@{git.ref}", f"@{git.sha}"))
-    called = read_reference(ref)
-    called_commit = git.get_called_commit(called.version) if isinstance(called, RepositoryAction) else ""
+    called = find_remote_call(config.submission)
     return {
         "status": status,
         "workflow_ref": ref,
-        "workflow_sha": git.sha if is_run_commit else called_commit,
+        "workflow_sha": git.get_call_target(called.version).commit if called else git.sha,
         "workflow_repository": repository,
         "workflow_file_path": ref.removeprefix(f"{repository}/").partition("@")[0],
     }

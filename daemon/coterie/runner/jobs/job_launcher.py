@@ -43,6 +43,7 @@ from coterie.sandbox.workspace import link_repository_name
 from coterie.system.disk import compute_default_job_disk
 from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.results import format_timeout
+from coterie_protocols.workflow.calls import find_remote_call
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.token_permissions import may_request_identity, names_identity
@@ -75,8 +76,13 @@ class JobLauncher:
             settings = replace(settings, job_limits=replace(settings.job_limits, disk=disk))
         log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
         authority = get_planned_authority(request.config.submission)
+        sources = settings.actions if authority.is_trusted else settings.actions.for_untrusted()
+        # `$/` actions and the lockfile belong to the commit that the job's identity names. Only a poller can pin it.
+        if authority.is_fetched and (called := find_remote_call(request.config.submission)):
+            commit = request.config.submission.git.get_call_target(called.version).commit
+            sources = replace(sources, pins={called.version: commit})
         actions = ActionFinder(
-            settings.actions if authority.is_trusted else settings.actions.for_untrusted(),
+            sources,
             request.config.workspace,
             log.handle_line,
             settings.policy,
