@@ -1174,6 +1174,7 @@ class OidcDocument(TypedDict):
     subjects: dict[str, str]
     files: dict[str, str]
     problem: str
+    warnings: NotRequired[list[str]]
     schema: Literal["coterie.oidc/1"]
 
 

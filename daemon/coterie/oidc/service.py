@@ -32,6 +32,7 @@ KEY_FILE: Final = "oidc-keys.json"
 """The key file is at the top of the data directory, so that every backup includes it."""
 _KEY_SET_PATH: Final = ".well-known/jwks.json"
 _RETIRED_S: Final = TOKEN_S + CLOCK_SKEW_S
+_GOOGLE_KEYS_MAX: Final = 8
 _ISSUER: Final = re.compile(r"https://[A-Za-z0-9][\w.-]*(:\d+)?(/[\w.~%-]+)*", re.ASCII)
 
 
@@ -50,7 +51,7 @@ class OidcView:
     """The issuer and its keys. `subjects` has the start of the `sub` claim by repository.
 
     `files` has the public documents by their paths below the issuer's URL. `problem` says why this machine cannot sign
-    although it is a signer.
+    although it is a signer, and `warnings` why a cloud would reject the files.
     """
 
     issuer: str
@@ -58,6 +59,7 @@ class OidcView:
     subjects: Mapping[str, str]
     files: Mapping[str, str]
     problem: str
+    warnings: tuple[str, ...] = ()
     schema: Literal["coterie.oidc/1"] = "coterie.oidc/1"
 
 
@@ -86,6 +88,7 @@ class OidcService:
             subjects={repository.name: format_subject(repository) for repository in repositories},
             files=_build_files(issuer, [modulus for _, _, modulus in published]) if issuer else {},
             problem=self._find_problem(),
+            warnings=tuple(_iter_warnings(issuer, len(published))),
         )
 
     async def export(self) -> OidcView:
@@ -184,6 +187,16 @@ class OidcService:
             raise NotAllowed(
                 "only an admin's machine can sign tokens", f"run the command on an admin's machine; {LOST_ADMIN_HINT}"
             )
+
+
+def _iter_warnings(issuer: str, key_count: int) -> Iterator[str]:
+    if key_count > _GOOGLE_KEYS_MAX:
+        yield (
+            f"there are {key_count} keys, but Google Cloud accepts an upload of at most {_GOOGLE_KEYS_MAX}; for it, "
+            f"keep at most {_GOOGLE_KEYS_MAX // 2} signers, and export {_RETIRED_S // 60} minutes after a rotation"
+        )
+    if (match := _ISSUER.fullmatch(issuer)) and match[1]:
+        yield "the issuer has a port, which AWS does not accept; for AWS, run: coterie oidc --enable --issuer URL"
 
 
 def _retire_active(own: Mapping[str, str]) -> dict[str, str]:

@@ -131,3 +131,13 @@ async def test_a_removed_admin_leaves_no_key_under_the_name_of_another(tmp_path)
     history.remove(1, 2)
     async with open_service(tmp_path, history) as (_, service):
         assert service.describe().keys == ()
+
+
+async def test_what_a_cloud_would_reject_is_reported(tmp_path):
+    async with open_service(tmp_path) as (_, service):
+        assert (await service.enable(ISSUER)).warnings == ()
+        for _ in range(6):
+            assert (await service.rotate()).warnings == ()
+        (warning,) = (await service.rotate()).warnings
+        assert "9 keys, but Google Cloud" in warning
+        assert "AWS" in (await service.enable(f"{ISSUER}:8443/oidc")).warnings[-1]

@@ -95,3 +95,5 @@ def _print_status(document: "OidcDocument") -> None:
         print_text(f"subjects of {name}: {subject}:...")
     if document["problem"]:
         print_message(document["problem"])
+    for warning in document.get("warnings", ()):
+        print_message(f"warning: {warning}")
