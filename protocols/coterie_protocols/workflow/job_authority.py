@@ -74,8 +74,13 @@ class JobAuthority:
 
     @property
     def is_trusted(self) -> bool:
-        """Whether the jobs may run outside the strict sandbox, and submit worker tasks."""
+        """Whether the jobs may run outside the strict sandbox."""
         return not self.origin
+
+    @property
+    def gets_credentials(self) -> bool:
+        """Whether the jobs may have a credential other than `github.token`, such as a secret or their machine's."""
+        return self.is_trusted and not self.is_shadow
 
     @property
     def reads_shared_actions(self) -> bool:
@@ -85,19 +90,17 @@ class JobAuthority:
     @property
     def gets_identity_tokens(self) -> bool:
         """Whether the trigger allows OpenID Connect tokens."""
-        return self.token == "default"
+        return self.gets_credentials and self.is_fetched
 
     def allows_secrets(self, scope: str) -> bool:
         """Return whether the run can read the shared secrets of an environment, of "" or of DEPENDABOT_SCOPE."""
-        if self.is_shadow:
-            return False
         if scope == DEPENDABOT_SCOPE:
-            return self.origin == "dependabot"
-        return self.is_trusted and scope not in self.denied
+            return self.origin == "dependabot" and not self.is_shadow
+        return self.gets_credentials and scope not in self.denied
 
     def filter_secrets(self, values: ScopedValues) -> ScopedValues:
         """Return those of a member's own secrets that the run can read."""
-        return self.filter_variables(values) if self.is_trusted and not self.is_shadow else {}
+        return self.filter_variables(values) if self.gets_credentials else {}
 
     def filter_variables(self, values: ScopedValues) -> ScopedValues:
         """Return the variables that the run can read. Untrusted code gets none of any environment."""
@@ -129,7 +132,7 @@ class JobAuthority:
             source, secrets = "files that a member submitted", "no shared secrets of protected environments"
             secrets += "" if self.is_debug else " without an approval"
         if self.is_shadow:
-            source, secrets = f"a shadow run of {source}", "no secrets or environments"
+            source, secrets = f"a shadow run of {source}", "no secrets, environments or worker tasks"
         token = {
             "read": "a read-only token",
             "declared": "a token that writes only as `permissions` declares",

@@ -21,6 +21,7 @@ from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.job_authority import JobAuthority, get_planned_authority
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import seal
+from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from daemon.cluster.test_debug_runs import PLAIN, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, SUBMITTER, WORKER, Member, Team
@@ -172,3 +173,23 @@ async def test_only_an_admin_can_pass_a_secret_to_untrusted_code(
     async with team.start(WORKER) as worker:
         with pytest.raises(NotAllowed, match="could read the secrets"):
             await worker.harness.service.rerun(first, replace(passed, allow_untrusted=True))
+
+
+async def test_no_rerun_gives_secrets_to_a_shadow_run(tmp_path: Path, autojump_clock: MockClock) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(ADMIN) as admin:
+        service, passed = admin.harness.service, RerunRequest(secrets={"KEY": "mine"}, allow_untrusted=True)
+        first = await admin.submit(PLAIN, replace(FETCHED, is_shadow=True))
+        await service.cancel(first, "")
+        for refused in (passed, replace(passed, pause_s=60)):
+            with pytest.raises(NotAllowed, match="shadow run"):
+                await service.rerun(first, refused)
+        for pause_s in (0, 60):
+            repeated = (await service.rerun(first, RerunRequest(pause_s=pause_s))).run
+            await service.cancel(repeated, "")
+            assert not resolve_authority(admin, repeated).gets_credentials
+            sealed = service.values.seal_secrets(  # as an older member's rerun does
+                find_secret_usage([PLAIN.text]), passed.secrets, key(ADMIN).peer_id, [key(ADMIN).peer_id], {}
+            )
+            assert sealed
+            assert admin.start_job(repeated, replace(admin.read_plan(repeated), secrets=sealed))[1] == {}

@@ -3,8 +3,10 @@
 import os
 import threading
 import tomllib
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -13,10 +15,13 @@ from coterie.runner.jobs.hosted_tools import explain_missing_programs
 from coterie.runner.jobs.job_request import JobRequest
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.runner.runner import LocalRunner
 from coterie.sandbox.isolation import rootless_overlay
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.results import format_timeout
-from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from support.runner_harness import NO_SERVICES, SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 SETTINGS = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE)
 
@@ -127,6 +132,20 @@ async def test_proxy_credentials_are_masked(tmp_path: Path) -> None:
     await harness.run_steps(r"- run: echo $HTTPS_PROXY $http_proxy $ALL_PROXY proxy; printf 'al:p\100ss' | base64")
     assert "http://***@p.test:3128 ***@p.test ***p proxy" in harness.log.lines
     assert "YWw6cEBzc" not in harness.log.text  # the Proxy-Authorization header, which `curl -v` prints
+
+
+@pytest.mark.parametrize("is_shadow", [False, True])
+async def test_a_shadow_run_gets_no_credential_of_its_machine(tmp_path: Path, is_shadow: bool) -> None:
+    mirrors = read_package_mirrors(write_mirror_settings(tmp_path), tmp_path, keep_credentials=True)
+    env = filter_environment({"HTTPS_PROXY": "http://al:secret@p.test:3128"})
+    harness, api = RunnerHarness(tmp_path, replace(SETTINGS, env=env, mirrors=mirrors)), Mock()
+    api.open.return_value = nullcontext("job-token")
+    harness.runner = LocalRunner(harness.jobs, harness.blobs, lambda: 0, None, replace(NO_SERVICES, api=api))
+    task = harness.make_task(make_single_job_workflow("- run: printenv COTERIE_JOB_TOKEN GOPROXY HTTPS_PROXY || true"))
+    plan = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
+    plan = replace(plan, git=plan.git.with_provenance(Provenance("r", "gitea", is_fetched=True, is_shadow=is_shadow)))
+    result = await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
+    assert (result.status, sum("***" in line for line in harness.log.lines)) == ("success", 0 if is_shadow else 3)
 
 
 def test_further_variables_are_passed_by_pattern() -> None:

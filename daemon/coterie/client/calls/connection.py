@@ -44,8 +44,8 @@ class DaemonNotRunning(UserError):
 
 def build_no_job_access_error() -> DaemonNotRunning:
     return DaemonNotRunning(
-        "this job cannot reach the coterie: jobs from forks or Dependabot, steps in containers and local runs have no "
-        "credential",
+        "this job cannot reach the coterie: jobs from forks or Dependabot, steps in containers, shadow runs and "
+        "local runs have no credential",
         "submit tasks from a trusted job that a daemon runs, outside a container",
     )
 

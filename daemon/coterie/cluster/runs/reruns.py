@@ -102,7 +102,7 @@ class RerunPlanner:
         submission = await self.fetch_plan(run)
         if refusal := find_rerun_refusal(run, self.replica, self.blobs):
             raise refusal
-        if request.secrets and not self._is_own_submission(run):
+        if request.secrets and (submission.git.is_shadow or not self._is_own_submission(run)):
             self._require_trusted_code(run, submission, request)
         attempt, (job, *others) = self.replica.runs.get_next_attempt(run), self._resolve_jobs(run, submission, request)
         has_rules_v3 = self.replica.members.rules_version >= RULES_V3
@@ -152,7 +152,12 @@ class RerunPlanner:
         return original if is_copy and not (original.submission and original.submission.op.is_debug) else run
 
     def _require_trusted_code(self, run: Run, submission: Submission, request: RerunRequest) -> None:
-        """Raise NotAllowed if a rerun would pass secrets to untrusted code, unless an admin explicitly allows that."""
+        """Raise NotAllowed if a rerun would pass secrets to a shadow run, or to untrusted code without consent."""
+        if submission.git.is_shadow:
+            raise NotAllowed(
+                f"run {run.id} is a shadow run, which gets no secrets",
+                "omit them, or move the workflow: coterie repository migrate --move",
+            )
         origin = get_planned_authority(submission).origin
         if not origin or (request.allow_untrusted and self.replica.local.may("admin")):
             return

@@ -62,7 +62,8 @@ class JobValueResolver:
         provenance = self._get_provenance(run)
         git = confirm_provenance(submission.git, provenance)
         is_rerun = run.origin is not None and run.origin.rerun is not None
-        if provenance and provenance.is_fetched and not is_rerun:  # an older poller gives Dependabot its own secrets
+        # An older poller gives Dependabot its own secrets, and an older member passes secrets to a shadow run's rerun.
+        if provenance and (provenance.is_shadow or (provenance.is_fetched and not is_rerun)):
             sealed = derive_authority(submission.event, submission.payload, git).filter_secrets(sealed)
         if not (records or submission.shared_secrets or git.is_debug or self.shared.records.list_unreadable()):
             return submission, sealed

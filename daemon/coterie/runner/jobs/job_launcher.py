@@ -164,7 +164,7 @@ class JobLauncher:
                 token_files=token_files,
                 is_strict=is_strict,
                 # A job without a sandbox can read the logins itself.
-                uses_machine_logins=authority.is_trusted
+                uses_machine_logins=authority.gets_credentials
                 and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
                 trace=trace,
@@ -230,7 +230,7 @@ class JobLauncher:
         """Return the variables of a job's steps and of its containers, and write the files that they refer to."""
         settings, workspace = self.settings, request.config.workspace
         mirrors, env = settings.mirrors, request.config.base_env
-        if isolation.confinement.is_strict:
+        if isolation.confinement.is_strict or request.config.submission.git.is_shadow:
             mirrors = mirrors.without_credentials()
             env = withhold_proxy_credentials(env, settings.env_patterns, write)
         if request.job.container is not None:  # it shares HOME

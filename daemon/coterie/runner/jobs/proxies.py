@@ -17,7 +17,7 @@ def find_proxy_credentials(env: Mapping[str, str]) -> Iterator[str]:
 def withhold_proxy_credentials(
     env: Mapping[str, str], shared: Sequence[str], write: Callable[[str], None]
 ) -> dict[str, str]:
-    """Return the environment of an untrusted job. Only variables that match a pattern in `shared` keep their logins."""
+    """Return the environment without proxy logins, except in the variables that match a pattern in `shared`."""
     changed = {
         name: env[name].replace(f"{user_info}@", "", 1)
         for name, user_info in _list_logins(env)
@@ -25,7 +25,7 @@ def withhold_proxy_credentials(
     }
     if changed:
         write(
-            "Code from a fork or Dependabot does not get the proxy's credentials. To let it read and use them, the "
+            "Shadow runs and code from a fork or Dependabot do not get the proxy's credentials. To let them, the "
             f"machine's owner can list {', '.join(changed)} in `job_env`."
         )
     return {**env, **changed}

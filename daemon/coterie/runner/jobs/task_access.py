@@ -23,7 +23,7 @@ _PROGRAM: Final = f"import sys; sys.path += {_PACKAGE_DIRS!r}; from coterie.cli.
 
 @asynccontextmanager
 async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJob) -> AsyncGenerator[JobConfig]:
-    """Yield the configuration with the command on PATH and, unless its code is untrusted, with a credential.
+    """Yield the configuration with the command on PATH and, if its run's authority allows it, with a credential.
 
     A job without a credential still gets the socket variable, so that commands fail instead of keeping tasks locally.
     """
@@ -38,7 +38,7 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
     env = {**config.base_env, "PATH": path, JOB_SOCKET_VARIABLE: str(socket_path)}
     # A self-hosted runner executes the forge's jobs, which may come from forks.
     hosts_runner = any(step.uses and step.uses.startswith("coterie/runner@") for step in job.steps)
-    if api is None or hosts_runner or not get_planned_authority(config.submission).is_trusted:
+    if api is None or hosts_runner or not get_planned_authority(config.submission).gets_credentials:
         yield replace(config, base_env=env)
         return
     on_request = partial(config.trace.block, "it used worker tasks")
