@@ -15,14 +15,22 @@ from coterie.local.resume import ReusableOutcomes
 from coterie.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.local.store.run_file import SavedRun
 from coterie.ports.tasks import LogWriter
+from coterie.runner.jobs.contexts import build_needs_context
 from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.runner.runs.workflow_run import WorkflowRun
-from coterie_protocols.workflow.expressions import find_contexts, parse_expression, to_condition_source
-from coterie_protocols.workflow.model import PlannedJob
+from coterie_protocols.workflow.deferred_jobs import expand_job
+from coterie_protocols.workflow.expressions import (
+    find_contexts,
+    has_status_function,
+    parse_expression,
+    to_condition_source,
+)
+from coterie_protocols.workflow.model import Json, PlannedJob
+from coterie_protocols.workflow.pending_values import PENDING, hide_pending, reads_pending
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 SCHEMA: Final = "coterie.dry-run/1"
@@ -52,7 +60,9 @@ def forecast_run(prepared: PreparedRun, run: SavedRun) -> tuple[list[JobForecast
 def _needs_rejected_job(job: MatrixJob) -> bool:
     """Return whether a dependency holds back a job. In a dry run, only a job that lacks a label is cancelled."""
     ancestors = job.workflow.get_ancestor_results(job.planned).values()
-    return not job.planned.if_ and any(ancestor.result == "cancelled" for ancestor in ancestors)
+    source = to_condition_source(job.planned.if_ or "")
+    awaits_needs = not source or "needs" in find_contexts(parse_expression(source))
+    return awaits_needs and any(ancestor.result == "cancelled" for ancestor in ancestors)
 
 
 class _NullObserver:
@@ -72,9 +82,14 @@ class _DryRun(WorkflowRun):
         jobs = JobRunner(run.directory, RunnerSettings(jobs_max=1))
         self._settings = load_standalone_settings()
         self._labels = LocalLabels(run.request.labels, self._settings.containers, run.request.as_act)
-        super().__init__(build_run_work(prepared, run, None, self._labels), jobs, _NullObserver())
-        self._undecided: dict[int, str] = {}
-        """Reasons why a job cannot be evaluated yet, by `id()` of the job."""
+        work = replace(build_run_work(prepared, run, None, self._labels), competes=self._is_certain)
+        super().__init__(work, jobs, _NullObserver())
+        self._pending: set[str] = set()
+        """The keys of the jobs whose outputs are unknown."""
+        self._undecided: set[str] = set()
+        """The keys of the jobs whose `if` reads an unknown value. They are assumed to run."""
+        self._conditional: set[str] = set()
+        """The undecided jobs and their dependents."""
         self._started: list[MatrixJob] = []
         self._reusable = ReusableOutcomes(run)
 
@@ -110,28 +125,48 @@ class _DryRun(WorkflowRun):
 
     def start(self, job: MatrixJob) -> None:
         self._started.append(job)
+        self._pending.add(job.key)
 
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
-        if (
-            job.if_
-            and "needs" in find_contexts(parse_expression(to_condition_source(job.if_)))
-            and not self._has_needed_outputs(workflow, job)
-        ):
-            self._undecided[id(job)] = f"if {job.if_}: evaluated after {', '.join(job.needs_jobs)}"
-            return None
+        source, key = to_condition_source(job.if_ or ""), workflow.prefix + job.job
+        if any(workflow.prefix + need in self._conditional for need in job.needs_jobs):
+            self._conditional.add(key)
+        if source and reads_pending(source, self._build_contexts(workflow, job)):
+            self._undecided.add(key)
+            self._conditional.add(key)
+            job = replace(job, if_="always()" if has_status_function(parse_expression(source)) else None)
         return super().decide(workflow, job)
 
     def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
-        waiting = workflow.planned[key][0]
-        if self._has_needed_outputs(workflow, waiting):
-            return super().expand(workflow, key)
-        job = replace(waiting, deferred=False)
-        self._undecided[id(job)] = f"its matrix or labels are evaluated after {', '.join(waiting.needs_jobs)}"
-        return [job]
+        """The job remains deferred if it needs a pending value."""
+        return expand_job(workflow.submission, key, self._build_needs(workflow, workflow.planned[key][0]))
 
-    def _has_needed_outputs(self, workflow: WorkflowInstance, job: PlannedJob) -> bool:
-        """Return whether an earlier attempt provides the outputs of all the job's dependencies."""
-        return all(self._reusable.is_fully_reusable(workflow, need) for need in job.needs_jobs)
+    def open_call(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> WorkflowInstance:
+        call, contexts = job.call, self._build_contexts(workflow, job)
+        assert call is not None
+        with_ = {name: hide_pending(it, contexts) if isinstance(it, str) else it for name, it in call.with_.items()}
+        secrets = call.secrets and {name: hide_pending(text, contexts) for name, text in call.secrets.items()}
+        return super().open_call(workflow, replace(job, call=replace(call, with_=with_, secrets=secrets)), id_)
+
+    def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
+        if PENDING in workflow.submission.inputs.values() or any(job.key in self._pending for job in workflow.jobs):
+            assert workflow.caller is not None
+            self._pending.add(workflow.caller.key)
+            return {}
+        return super().evaluate_outputs(workflow)
+
+    def _build_needs(self, workflow: WorkflowInstance, job: PlannedJob) -> dict[str, Json]:
+        needs = build_needs_context({need: workflow.get_step_result(need) for need in job.needs_jobs})
+        return {need: PENDING if workflow.prefix + need in self._pending else value for need, value in needs.items()}
+
+    def _build_contexts(self, workflow: WorkflowInstance, job: PlannedJob) -> dict[str, Json]:
+        """Return the contexts that can have pending values."""
+        matrix = dict.fromkeys(("matrix", "strategy"), PENDING) if job.deferred else {}
+        return {"needs": self._build_needs(workflow, job), "inputs": dict(workflow.submission.inputs), **matrix}
+
+    def _is_certain(self, job: MatrixJob) -> bool:
+        """Jobs that may exclude each other by their conditions must not cancel each other in a concurrency group."""
+        return self._conditional.isdisjoint(other.key for other in (job, *job.list_callers()))
 
     def _forecast_job(self, job: MatrixJob) -> JobForecast:
         planned, outcome = job.planned, job.outcome
@@ -140,10 +175,14 @@ class _DryRun(WorkflowRun):
             reason = "already succeeded"
         elif outcome.status != "success":
             reason = outcome.reason
+        elif job.key in self._undecided:
+            reason = f"if {planned.if_}: evaluated after {', '.join(job.list_needs())}"
+        elif planned.deferred:
+            reason = f"its matrix or labels are evaluated after {', '.join(job.list_needs())}"
         elif planned.call is not None:
             reason = f"calls {planned.call.uses}"
         else:
-            reason = self._undecided.get(id(planned)) or self._explain_labels(planned)
+            reason = self._explain_labels(planned)
         runs = outcome.status == "success" and not is_reused
         steps = tuple(step.name or step.uses or (step.run or "").strip().split("\n")[0] for step in planned.steps)
         return JobForecast(job.id, runs, reason, planned.labels, planned.needs_jobs, steps)

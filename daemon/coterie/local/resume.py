@@ -20,10 +20,6 @@ class ReusableOutcomes:
         """Return a job's reusable outcome, or None if the job must run again."""
         return None if any(map(self._is_stale, (job, *job.list_callers()))) else self._succeeded.get(job.id)
 
-    def is_fully_reusable(self, workflow: WorkflowInstance, key: str) -> bool:
-        """Return whether all matrix combinations of a job can be reused."""
-        return key not in self._find_stale_jobs(workflow) and self._is_done(workflow, key)
-
     def _is_stale(self, job: MatrixJob) -> bool:
         return job.planned.job in self._find_stale_jobs(job.workflow)
 

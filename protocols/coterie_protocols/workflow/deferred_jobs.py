@@ -12,6 +12,7 @@ from coterie_protocols.workflow.expressions.template import evaluate_template
 from coterie_protocols.workflow.inputs import resolve_call_inputs
 from coterie_protocols.workflow.matrix_jobs import Dependencies, plan_matrix_jobs
 from coterie_protocols.workflow.model import Call, Json, PlannedJob, Submission
+from coterie_protocols.workflow.pending_values import hide_pending
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import lacks_platform
@@ -42,7 +43,7 @@ def evaluate_call_arguments(call: Call, contexts: Mapping[str, Json]) -> dict[st
     Raise ExpressionError if an input cannot be evaluated.
     """
     return {
-        name: evaluate_template(value, contexts) if isinstance(value, str) else value
+        name: evaluate_template(hide_pending(value, contexts), contexts) if isinstance(value, str) else value
         for name, value in call.with_.items()
     }
 

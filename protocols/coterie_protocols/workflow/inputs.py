@@ -15,6 +15,7 @@ from coterie_protocols.workflow.expressions.values import (
     to_text,
 )
 from coterie_protocols.workflow.model import InputSpec, Json
+from coterie_protocols.workflow.pending_values import PENDING, hide_pending
 
 DISPATCH: Final = "workflow_dispatch"
 """The event for runs that a user starts manually, optionally with inputs."""
@@ -95,7 +96,9 @@ def _resolve_call_input(name: str, spec: InputSpec, values: Mapping[str, Json], 
     elif OPEN not in spec.default:
         return _parse_input(name, spec, spec.default)
     else:
-        value = evaluate_template(spec.default, contexts)
+        value = evaluate_template(hide_pending(spec.default, contexts), contexts)
+    if value is PENDING:
+        return value
     if spec.type == "string" and is_primitive(value):
         return to_text(value)
     is_number = isinstance(value, int | float) and not isinstance(value, bool)

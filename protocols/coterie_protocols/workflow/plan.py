@@ -16,7 +16,7 @@ from coterie_protocols.workflow.matrix_jobs import Dependencies, evaluate_concur
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, Json, Plan, PlannedJob, Trigger
 from coterie_protocols.workflow.parser import JobFile, WorkflowFile, parse_workflow_untrusted
 from coterie_protocols.workflow.static_contexts import PLACEHOLDER_RUN_NUMBERS
-from coterie_protocols.workflow.static_values import EvaluationFailed, StaticEvaluator
+from coterie_protocols.workflow.static_values import EvaluationFailed, NeedsUnavailable, StaticEvaluator
 from coterie_protocols.workflow.triggers import check_filters
 from coterie_protocols.workflow.yaml_reader import DEPTH_MAX
 
@@ -248,7 +248,7 @@ def _evaluate_run_settings(
             group = evaluate_concurrency(static, nodes["concurrency"])
         if name is not None:
             name = to_text(static.evaluate_template(name, nodes["run-name"])).strip()
-    except EvaluationFailed:
+    except (EvaluationFailed, NeedsUnavailable):
         return None, None
     return group, name or None
 

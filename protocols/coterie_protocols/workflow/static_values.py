@@ -11,6 +11,7 @@ from coterie_protocols.workflow.expressions.syntax import find_contexts
 from coterie_protocols.workflow.expressions.template import OPEN, split_template
 from coterie_protocols.workflow.expressions.values import ExpressionError, check_result_length, to_text
 from coterie_protocols.workflow.model import Json, Position
+from coterie_protocols.workflow.pending_values import reads_pending
 from coterie_protocols.workflow.yaml_nodes import Mapping as MappingNode
 from coterie_protocols.workflow.yaml_nodes import MappingEntry, Node, Scalar, Sequence
 
@@ -27,7 +28,7 @@ class StaticEvaluator:
     """An evaluator for the nodes in one expression scope, using the contexts that are available so far.
 
     Its methods raise EvaluationFailed on errors, and NeedsUnavailable if an expression uses `needs` before that context
-    is available. `pending` names the other contexts that are unknown until then.
+    is available, or reads a PENDING value. `pending` names the other contexts that are unknown until then.
     """
 
     def __init__(
@@ -66,6 +67,8 @@ class StaticEvaluator:
         try:
             expression = parse_in_scope(source, self._scope)
             if any(name in source.lower() and name in find_contexts(expression) for name in self._pending):
+                raise NeedsUnavailable
+            if reads_pending(source, self._contexts):
                 raise NeedsUnavailable
             return evaluate(expression, self._contexts)
         except ExpressionError as error:

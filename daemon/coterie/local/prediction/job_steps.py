@@ -7,7 +7,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from coterie.local.prediction.known_values import KnownValues
+from coterie.local.prediction.known_values import UNKNOWN, KnownValues
 from coterie.source.requirements import read_local_action
 from coterie.system.machine import get_architecture
 from coterie_protocols.workflow.action_file import Composite
@@ -59,6 +59,8 @@ def build_known_values(job: PlannedJob, submission: Submission, *, has_event: bo
         github |= {key: contexts["github"].get(key, "") for key in _EVENT_KEYS}
     runner = {"os": platform.system(), "arch": get_architecture().upper()}
     values = KnownValues(complete, {"github": github, "runner": runner})
+    if UNKNOWN in submission.inputs.values():
+        values = values.extend("inputs", submission.inputs)
     env = {name: values.render(text) for name, text in {**submission.plan.env, **job.env}.items()}
     exporting = [step.run for step in job.steps if step.run and "GITHUB_ENV" in step.run]
     fixed = {name: text for name, text in env.items() if not any(name in script for script in exporting)}

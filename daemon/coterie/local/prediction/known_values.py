@@ -16,8 +16,9 @@ from coterie_protocols.workflow.expressions import (
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Index, Logical, Node, Not, walk
 from coterie_protocols.workflow.expressions.template import split_template
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.pending_values import PENDING
 
-UNKNOWN: Final = "$UNKNOWN"
+UNKNOWN: Final = PENDING
 """What an expression without a known value leaves in a script."""
 VALUES_CHARS_MAX: Final = 16 * 1024
 """The limit on the values that fill one template. An action that calls itself could double an input each time."""

@@ -95,7 +95,8 @@ class RunMachine:
     """The state machine of one run.
 
     `preset_outcome` returns the outcome of a job that need not or must not run. `is_selected` selects the jobs to run,
-    and does not apply to jobs in called workflows. The running jobs share `reservation`, if there is one.
+    and does not apply to jobs in called workflows. The running jobs share `reservation`, if there is one. Only
+    a job that `competes` enters concurrency groups.
     """
 
     def __init__(
@@ -107,6 +108,7 @@ class RunMachine:
         is_selected: Callable[[PlannedJob], bool] = lambda _: True,
         reservation: Reservation | None = None,
         allows_fail_fast: bool = True,
+        competes: Callable[[MatrixJob], bool] = lambda _: True,
     ) -> None:
         self.top = top
         self.is_finished = False
@@ -115,6 +117,7 @@ class RunMachine:
         self._preset_outcome = preset_outcome
         self._is_selected = is_selected
         self._allows_fail_fast = allows_fail_fast
+        self._competes = competes
         self._reservation = reservation
         self._started: set[MatrixJob] = set()
         self._ready: deque[tuple[WorkflowInstance, str]] = deque()
@@ -251,7 +254,7 @@ class RunMachine:
                 self._join_group(job, job.planned.concurrency)
 
     def _join_group(self, job: MatrixJob, concurrency: Concurrency | None) -> None:
-        if concurrency is None:
+        if concurrency is None or not self._competes(job):
             self._on_group_acquired(job)
         elif (outcome := job.workflow.find_own_deadlock(concurrency.group)) is not None:
             self._complete(job, outcome)

@@ -59,8 +59,8 @@ class RunExecutionRequest:
     """The inputs of a `WorkflowRun`.
 
     `task` holds the attempt data that all jobs share, and `source` is the tar file of the submitted tree.
-    `preset_outcome`, `is_selected` and `reservation` are passed to `RunMachine`. `adapt` may modify a job before it
-    runs. With a `debugger`, jobs can pause, and a failed job does not cancel the rest of its matrix.
+    `preset_outcome`, `is_selected`, `reservation` and `competes` are passed to `RunMachine`. `adapt` may modify a job
+    before it runs. With a `debugger`, jobs can pause, and a failed job does not cancel the rest of its matrix.
     """
 
     task: JobAttempt
@@ -75,6 +75,7 @@ class RunExecutionRequest:
     api: "JobApi | None" = None
     tokens: "TokenIssuer | None" = None
     reuse: "JobReuse | None" = None
+    competes: Callable[[MatrixJob], bool] = lambda _: True
 
 
 class WorkflowRun(JobEvaluator):
@@ -95,6 +96,7 @@ class WorkflowRun(JobEvaluator):
             request.is_selected,
             request.reservation,
             allows_fail_fast=request.debugger is None,
+            competes=request.competes,
         )
 
     async def run(self) -> None:
