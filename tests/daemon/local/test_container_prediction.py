@@ -268,3 +268,9 @@ def test_a_second_ignore_file_is_reported_for_compose(predict: Predict, tmp_path
 def test_the_client_in_a_job_container_is_inspected(predict: Predict, steps: str, problem: str) -> None:
     problems = predict(steps, "container: docker", job_engine_remedy="")
     assert [problem in text for text in problems] == [True] * bool(problem), problems
+
+
+def test_a_here_document_has_no_instructions(predict: Predict, tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile").write_text("FROM a\nCOPY <<END /a\nfrom PIL import Image\nUSER 99999999\nrun b\nEND\n")
+    facts = {"podman_version": (5, 0), "platforms": ["linux/amd64"], "job_engine_remedy": ""}
+    assert predict(run("docker build --platform linux/arm64 ."), **facts) == []

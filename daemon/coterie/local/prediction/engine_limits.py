@@ -15,6 +15,7 @@ from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
 from coterie.runner.containers.images import list_base_images
 from coterie.runner.job_helpers.buildx.dockerfile import list_flags
+from coterie.runner.job_helpers.buildx.instructions import parse_instructions
 from coterie.runner.job_helpers.buildx.options import parse_options
 from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
 from coterie.sandbox.processes.network_config import TUN_DEVICE
@@ -31,7 +32,6 @@ _RESERVED_NETWORKS: Final = ("container", "ns", "podman", "private", "slirp4netn
 _UNMATCHED_FILTER: Final = re.compile(r"(?:--filter=)?(?:name=\^/(?!\?).*|ancestor=[^/]*)")
 _INSTALL_EMULATORS: Final = "apt install qemu-user-static"
 _PLATFORM: Final = re.compile(r" --platform[ =](\S+)")
-_RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
 _NEWER_FLAGS: Final = (
     ("RUN --network", rb"RUN --network=", (4, 5)),
     ("--checksum", rb"ADD --checksum=", (4, 8)),
@@ -44,7 +44,7 @@ _NEWER_FLAGS: Final = (
 _BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_inline", "privileged")
 _BUILDKIT_FLAG: Final = re.compile(rb"RUN --|(?:COPY|ADD) --(?!from=|chown=)")
 _NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
-_IMAGE_USER: Final = re.compile(r"^[ \t]*USER[ \t]+(\d{4,10})\b", re.I | re.M)
+_IMAGE_USER: Final = re.compile(rb"\d{4,10}\b")
 _USER: Final = re.compile(r" (?:-u ?|--user[ =])(?:\$\{?(\w+)|([\d:]+))")
 _DEVICE: Final = re.compile(r" --device[ =]/dev/([\w/.-]+)(?![^\s:])")
 _GPU_DEVICES: Final = ("nvidia", "dri", "kfd")
@@ -191,17 +191,19 @@ def _inspect_dockerfile(dockerfile: str, platforms: Sequence[str], machine: Mach
     content = dockerfile.encode(errors="replace")
     yield from find_dockerfile_limits(content, machine.podman_version)
     for image in list_base_images(dockerfile):
-        yield from inspect_image(image.rstrip("\\"), is_conditional=True)  # the stage may be unused
-    flags = list_flags(content)
+        yield from inspect_image(image, is_conditional=True)  # the stage may be unused
+    instructions, flags = parse_instructions(content), list_flags(content)
     for name, pattern, version in _NEWER_FLAGS:
         if any(re.match(pattern, flag) for flag in flags) and () < machine.podman_version < version:
             fix = f"avoid {name}, or install Podman {version[0]}.{version[1]} or later"
             yield Obstacle("tool", f"a Dockerfile has {name}, which this Podman lacks", fix)
-    if _RUN.search(dockerfile) and (missing := _list_missing_emulators(platforms, machine)):
+    if any(item.name == b"RUN" for item in instructions) and (missing := _list_missing_emulators(platforms, machine)):
         # A Dockerfile that cross-compiles runs its commands on the machine's own platform.
         problem = f"this machine has no emulator to build for {missing}"
-        yield Obstacle("tool", problem, _INSTALL_EMULATORS, is_conditional="BUILDPLATFORM" in dockerfile)
-    yield from _inspect_users(_IMAGE_USER.findall(dockerfile), machine)
+        may_cross_compile = any(b"BUILDPLATFORM" in item.text for item in instructions if item.name)
+        yield Obstacle("tool", problem, _INSTALL_EMULATORS, is_conditional=may_cross_compile)
+    users = (_IMAGE_USER.match(item.arguments) for item in instructions if item.name == b"USER")
+    yield from _inspect_users([user[0].decode() for user in users if user], machine)
 
 
 def _inspect_users(ids: Sequence[str], machine: Machine) -> Iterator[Obstacle]:

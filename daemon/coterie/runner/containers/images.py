@@ -1,6 +1,5 @@
 """Makes the images that a workflow names available to a job's own engine, through the machine's image stores."""
 
-import re
 import socket
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import ExitStack, asynccontextmanager
@@ -17,6 +16,7 @@ from coterie.runner.containers.image_stores import ImageStore, JobImageStores, S
 from coterie.runner.containers.pull_locks import cancel_between_layers, serialize_pulls
 from coterie.runner.containers.pulls import ImagePuller, find_image, validate_image_name
 from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.job_helpers.buildx.instructions import parse_instructions
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.system.disk import translate_disk_errors
 from coterie.system.wall_clock import unix_ms
@@ -27,7 +27,6 @@ REFRESH_S_MAX: Final = 600.0
 """Podman waits forever for a registry that has stopped responding."""
 COPY_S_MAX: Final = 1800.0
 LOOKUP_S_MAX: Final = 10.0
-_FROM: Final = re.compile(r"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?", re.I | re.M)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +159,10 @@ async def predict_image_id(engine: Engine, directory: Path, scopes: Sequence[str
 
 def list_base_images(dockerfile: str) -> list[str]:
     """Return the images that a Dockerfile names literally after FROM."""
-    instructions = _FROM.findall(dockerfile)
-    stages = {"scratch", *(stage.lower() for _, stage in instructions)}
-    return list(dict.fromkeys(image for image, _ in instructions if image.lower() not in stages and "$" not in image))
+    images, stages = dict[str, None](), {"scratch"}
+    for item in parse_instructions(dockerfile.encode(errors="replace")):
+        if item.name == b"FROM" and (words := item.arguments.decode().split()):
+            if words[0].lower() not in stages and "$" not in words[0]:
+                images[words[0]] = None
+            stages.update(map(str.lower, words[2:]))
+    return list(images)

@@ -24,7 +24,7 @@ from coterie.runner.job_helpers.buildx.cache_keys import (
     add_mount_keys,
     remove_cache_keys,
 )
-from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
+from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile, list_flags
 from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
 from coterie.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
 from coterie.runner.job_helpers.buildx.optional_sources import remove_empty_sources
@@ -152,7 +152,8 @@ def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> 
     file = file or next(filter(os.path.exists, defaults), os.path.join(context, "Dockerfile"))
     content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     has_labels = any(option.startswith("--label=") for option in options.podman_options)
-    version = podman.query_version() if b"--mount=" in content else ()
+    has_mounts = any(flag.startswith(b"RUN --mount=") for flag in list_flags(content))
+    version = podman.query_version() if has_mounts else ()
     marks_targets = () < version < FIXED_PODMAN
     content, target = adapt_dockerfile(content, options.target, has_labels=has_labels, marks_targets=marks_targets)
     ignore_file = next(filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore"))), "")

@@ -7,8 +7,8 @@ from coterie.runner.job_helpers.buildx.instructions import Instruction, format_i
 from coterie.runner.job_helpers.buildx.mount_targets import PREFIX
 from coterie.runner.job_helpers.buildx.stages import list_stage_names
 
-_LINK_FLAG: Final = re.compile(rb"^([ \t]*(?:COPY|ADD)(?:[ \t]+--\S+)*?)[ \t]+--link(?:=\w+)?(?=\s)", re.I | re.M)
-_ONBUILD: Final = re.compile(rb"^[ \t]*ONBUILD\s", re.I | re.M)
+_LINK_FLAG: Final = re.compile(rb"[ \t]+--link(?:=\w+)?(?!\S)")
+"""An optimization, which most versions of Podman reject."""
 _MOUNT_TARGET: Final = rb"""--mount=(?!\S*type=ssh)(?:\S*,|["'])?(?:target|dst|destination)="""
 """That of an SSH agent is excluded, because Podman copies it to SSH_AUTH_SOCK."""
 _MOUNT_SPELLINGS: Final = (
@@ -21,12 +21,11 @@ _MOUNT_SPELLINGS: Final = (
 
 def adapt_dockerfile(content: bytes, target: str, *, has_labels: bool, marks_targets: bool) -> tuple[bytes, str]:
     """Return the Dockerfile to build, and its target stage. For `marks_targets`, see mount_targets.py."""
-    content = _LINK_FLAG.sub(rb"\1", content)  # an optimization, which most versions of Podman reject
-    content = format_instructions(_adapt_mounts(_end_line(item), marks_targets) for item in parse_instructions(content))
-    names = list_stage_names(parse_instructions(content))
+    instructions = [_adapt_flags(_end_line(item), marks_targets) for item in parse_instructions(content)]
+    content, names = format_instructions(instructions), list_stage_names(instructions)
     stage = next((name.decode() for name in names if name.lower() == target.encode().lower()), "")
     # Podman 4 keeps the labels of a cached image, unless the target is the last stage.
-    if stage and has_labels and not _ONBUILD.search(content):
+    if stage and has_labels and all(item.name != b"ONBUILD" for item in instructions):
         return content + f"\nFROM {stage}\n".encode(), ""
     return content, stage or target
 
@@ -42,8 +41,10 @@ def _end_line(instruction: Instruction) -> Instruction:
     return instruction.rewrite(instruction.flags, instruction.arguments + suffix)
 
 
-def _adapt_mounts(instruction: Instruction, marks_targets: bool) -> Instruction:
+def _adapt_flags(instruction: Instruction, marks_targets: bool) -> Instruction:
     flags = instruction.flags
+    if instruction.name in (b"COPY", b"ADD"):
+        return instruction.rewrite(_LINK_FLAG.sub(b"", flags), instruction.arguments)
     adapted = re.sub(_MOUNT_TARGET, rb"\g<0>" + PREFIX.encode(), flags) if marks_targets else flags
     for pattern, replacement in _MOUNT_SPELLINGS:
         adapted = re.sub(pattern, replacement, adapted)

@@ -6,10 +6,14 @@ from dataclasses import dataclass
 from typing import Final
 
 WORD: Final = re.compile(rb"""(?:\\.|"(?:\\.|[^"\\])*"?|'[^']*'?|\S)+""")
-_LINE: Final = re.compile(rb"[ \t]*(\w+)((?:.*(?<!\\)\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*)*.*)\n|.*\n")
-_CONTINUATION: Final = re.compile(rb"\\[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*")
+_ESCAPE_DIRECTIVE: Final = re.compile(
+    rb"(?:[ \t]*#[ \t]*(?:syntax|check)[ \t]*=.*\n)*[ \t]*#[ \t]*escape[ \t]*=[ \t]*`", re.IGNORECASE
+)
+_CONTINUATION: Final = rb"%b[ \t\r]*\n(?:[ \t\r]*(?:#.*)?\n)*"
+_LINE: Final = rb"[ \t]*(\w+)((?:.*(?<!%b)%b)*.*)\n|.*\n"
+_READS_HEREDOCS: Final = re.compile(rb"(?:ONBUILD\s+)?(?:RUN|COPY|ADD)\s", re.IGNORECASE)
 _FLAGS: Final = re.compile(rb"""(?:[ \t]+--(?:[^\s"']|"[^"]*"|'[^']*')+)*""")
-_HEREDOC: Final = re.compile(rb"""\d*<<-?["']?([A-Za-z_][\w.-]*)["']?""")
+_HEREDOC: Final = re.compile(rb"""\d*<<(-?)["']?([A-Za-z_][\w.-]*)["']?""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,14 +35,17 @@ class Instruction:
 def parse_instructions(content: bytes) -> list[Instruction]:
     content = content.removeprefix(b"\xef\xbb\xbf").removesuffix(b"\n") + b"\n"
     instructions, position = list[Instruction](), 0
-    while line := _LINE.match(content, position):
-        name, text, position = (line[1] or b"").upper(), _CONTINUATION.sub(b"", line[2] or b""), line.end()
+    escape = b"`" if _ESCAPE_DIRECTIVE.match(content) else rb"\\"
+    continuation = _CONTINUATION % escape
+    line_pattern = re.compile(_LINE % (escape, continuation))
+    while line := line_pattern.match(content, position):
+        name, text, position = (line[1] or b"").upper(), re.sub(continuation, b"", line[2] or b""), line.end()
         arguments = _FLAGS.sub(b"", text, count=1)
-        words = WORD.findall(arguments) if name in (b"RUN", b"COPY", b"ADD") else []
+        words = WORD.findall(arguments) if _READS_HEREDOCS.match(name + text) else []
         for heredoc in filter(None, map(_HEREDOC.fullmatch, words)):
             while end := content.find(b"\n", position) + 1:
                 start, position = position, end
-                if content[start:end].strip(b"\t\r\n") == heredoc[1]:
+                if content[start:end].rstrip(b"\r\n").lstrip(b"\t" if heredoc[1] else b"") == heredoc[2]:
                     break
         heredocs = content[line.end() : position]
         instructions.append(Instruction(name, text.removesuffix(arguments), arguments.strip(), line[0], heredocs))
