@@ -244,3 +244,23 @@ def test_programs_that_refuse_root(predict: Predict, tmp_path: Path, script: str
     (tmp_path / "tox.ini").write_text("[testenv]\ndeps = pytest-postgresql")
     assert predict(run(script), runs_as_root=True) == expected
     assert predict(run(script), runs_as_root=False) == []
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "(cd web && ls); make up",
+        'D="$(cd "$(dirname "$0")" && pwd)"; make up',
+        "echo `cd web`; make up",
+        "(cd ci); (cd web; (npm run up))",
+        "cd web; echo $(npm run up)",
+        "pushd web >/dev/null; pushd ../ci; popd; popd; make up",
+        "cd web; cd -; make up",
+        "make -f lines.mk",
+        "make -f one-shell.mk",
+    ],
+)
+def test_a_change_of_directory_ends_with_its_shell(predict: Predict, tmp_path: Path, script: str) -> None:
+    (tmp_path / "lines.mk").write_text("all:\n\tcd web && ls # a comment\n\t$(MAKE) up\n")
+    (tmp_path / "one-shell.mk").write_text(".ONESHELL:\nall:\n\tcd web\n\tnpm run up\n")
+    assert predict(run(script)) == [NO_ENGINE]

@@ -100,6 +100,23 @@ def _join(directory: str, path: str) -> str:
     return os.path.normpath(path[match.end() :] if match else os.path.join(directory, path))
 
 
+@dataclass(frozen=True, slots=True)
+class _Directories:
+    """The directories of one shell. `saved` is what `popd` restores."""
+
+    current: str
+    previous: str
+    saved: "_Directories | None" = None
+
+    def apply(self, call: ProgramCall) -> "_Directories":
+        if call.program == "popd" and self.saved:
+            return replace(self.saved, previous=self.current)
+        if call.program not in ("cd", "pushd") or not call.arguments:
+            return self
+        target = self.previous if call.arguments[-1] == "-" else _join(self.current, call.arguments[-1])
+        return _Directories(target[:DIRECTORY_CHARS_MAX], self.current, self if call.program == "pushd" else self.saved)
+
+
 class _CallFinder:
     def __init__(self, files: RepositoryFiles) -> None:
         self._files = files
@@ -113,12 +130,17 @@ class _CallFinder:
         self._followed.add((text, directory))
         script = parse_script(text)
         self.functions |= script.functions
+        shells: dict[tuple[object, ...], _Directories] = {(): _Directories(directory, directory)}
         for command in script.commands:
+            shell = parent = command.subshells
+            while parent not in shells:
+                parent = parent[:-1]
+            shells[shell] = shells[parent]
             is_conditional = caller.is_conditional or command.is_conditional
             context = replace(caller, is_conditional=is_conditional, may_fail=caller.may_fail or command.may_fail)
             for call in self._unwrap(command.words, context):
-                if call.program in ("cd", "pushd") and call.arguments:
-                    directory = _join(directory, call.arguments[-1])[:DIRECTORY_CHARS_MAX]
+                shells[shell] = shells[shell].apply(call)
+                directory = shells[shell].current
                 yield replace(call, directory=directory, variables=script.variables)
                 yield from self._follow(call, directory)
 
@@ -183,6 +205,7 @@ def _list_recipes(text: str, targets: list[str], overrides: dict[str, str]) -> I
         for name in names.split():
             numbers.setdefault(name, []).append(number)
     pending = deque(targets or [name for name in numbers if not name.startswith(".")][:1])
+    has_one_shell = ".ONESHELL" in numbers  # otherwise, each line has its own
     reached: dict[int, None] = {}
     while pending and len(reached) < SCRIPTS_MAX:
         for number in numbers.pop(pending.popleft(), ()):
@@ -190,7 +213,8 @@ def _list_recipes(text: str, targets: list[str], overrides: dict[str, str]) -> I
                 reached[number] = None
                 pending += rules[number][1].split()
     for number in reversed([*reached][:SCRIPTS_MAX]):
-        yield re.sub(r"(?m)^\t[@+]*(?:-.*)?", "", _expand_variables(rules[number][2], variables))
+        recipe = re.sub(r"(?m)^\t[@+]*(?:-.*)?", "", _expand_variables(rules[number][2], variables))
+        yield recipe if has_one_shell else re.sub(r"(?m)^.+", r"( \g<0>\n);", recipe)
 
 
 def _expand_variables(recipe: str, variables: dict[str, str]) -> str:

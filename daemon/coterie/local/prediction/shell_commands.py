@@ -28,11 +28,13 @@ class ShellCommand:
     """A command without its quotes, redirections and leading assignments.
 
     `is_conditional` is true in a branch or a function. `may_fail` is true if the script handles its failure.
+    `subshells` identifies the subshells and substitutions that enclose it, outermost first.
     """
 
     words: list[str]
     is_conditional: bool
     may_fail: bool
+    subshells: tuple[object, ...]
 
 
 @dataclass(slots=True)
@@ -47,16 +49,18 @@ class Script:
 
 def parse_script(text: str) -> Script:
     script = Script()
-    _Parser(text, 0, script, [], 0).parse()
+    _Parser(text, 0, script, [], 0, ()).parse()
     return script
 
 
 class _Parser:
     """Parses a script, or one command substitution in it. `outer` has the blocks that enclose the substitution."""
 
-    def __init__(self, text: str, position: int, script: Script, outer: list[_Block], depth: int) -> None:
+    def __init__(
+        self, text: str, position: int, script: Script, outer: list[_Block], depth: int, subshells: tuple[object, ...]
+    ) -> None:
         self._text, self._position, self._script, self._depth = text, position, script, depth
-        self._outer = outer
+        self._outer, self._subshells = outer, subshells
         self._blocks: list[_Block] = []
         self._words: list[str] = []
         self._heredocs: list[str] = []
@@ -111,6 +115,10 @@ class _Parser:
             self._skip_past("))")
         else:
             self._open("subshell")
+            self._subshells = self._add_subshell()
+
+    def _add_subshell(self) -> tuple[object, ...]:
+        return (*self._subshells, object())[:NESTING_MAX]
 
     def _open(self, block: _Block) -> None:
         if len(self._blocks) < NESTING_MAX:
@@ -133,6 +141,7 @@ class _Parser:
         elif operator == ")":
             while self._blocks.pop() != "subshell":
                 pass
+            self._subshells = self._subshells[:-1]
         elif operator not in ("|", "|&") and not is_continued:
             self._list_start, self._is_guarded = len(self._script.commands), False
         if operator.startswith((";;", ";&")) and self._blocks:
@@ -148,7 +157,7 @@ class _Parser:
         if self._words:
             blocks = (*self._outer, *self._blocks)
             self._script.commands.append(
-                ShellCommand(self._words, self._is_guarded or "branch" in blocks, "test" in blocks)
+                ShellCommand(self._words, self._is_guarded or "branch" in blocks, "test" in blocks, self._subshells)
             )
             self._words = []
 
@@ -232,4 +241,4 @@ class _Parser:
         outer: list[_Block] = [*{*self._outer, *self._blocks}]
         if self._is_guarded:
             outer.append("branch")
-        return _Parser(text, position, self._script, outer, self._depth + 1).parse()
+        return _Parser(text, position, self._script, outer, self._depth + 1, self._add_subshell()).parse()
