@@ -126,6 +126,14 @@ async def test_upload_with_invalid_input_or_no_files_stores_nothing(
     assert harness.store.list_artifacts() == ()
 
 
+@pytest.mark.parametrize(("ref", "is_old"), [("v3", True), ("v3-node20", True), ("a" * 40, True), ("v4", False)])
+async def test_a_duplicate_name_explains_the_difference_from_v3(harness: RunnerHarness, ref: str, is_old: bool) -> None:
+    upload = f"- {{uses: actions/upload-artifact@{ref}, with: {{path: out/a.txt}}}}\n"
+    result = await harness.run_steps(TREE + upload * 2)
+    assert result.status == "failure"
+    assert ("v3" in result.reason and "merge-multiple" in result.reason) == is_old
+
+
 async def test_duplicate_name_requires_overwrite(harness: RunnerHarness) -> None:
     upload = "- uses: actions/upload-artifact@v4\n  with: {path: %s}"
     await run_successfully(harness, TREE + upload % "out/a.txt")

@@ -194,6 +194,55 @@ async def test_uv_sees_pythons_at_their_real_location(
     assert result.status == "success", harness.log.text
 
 
+def install_recording_uv(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str) -> None:
+    """Install a fake uv whose `cache prune` fails with its arguments, which puts them into the log."""
+    directory = install(tmp_path, "here", "uv", version, "uvx")
+    (directory / "uv").write_text(f"""#!/bin/sh
+case "$1 $2" in
+  "cache dir") echo "$HOME/uv-cache" ;;
+  "cache prune") echo "called with [$*]" >&2; exit 1 ;;
+  venv*) mkdir -p "$2/bin" ;;
+  *) echo 'uv {version} (x86_64)' ;;
+esac
+""")
+    monkeypatch.setenv("PATH", f"{directory}:/usr/bin:/bin")
+
+
+@pytest.mark.parametrize(("version", "options"), [("0.8.23", "--ci"), ("0.10.0", "--ci --force")])
+async def test_uv_prunes_without_waiting_for_other_processes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, options: str
+) -> None:
+    install_recording_uv(tmp_path, monkeypatch, version)
+    harness = RunnerHarness(tmp_path / "harness")
+    inputs = f"version: {version}, enable-cache: true, prune-cache: true"
+    await harness.run_steps(f"- {{uses: astral-sh/setup-uv@v7, with: {{{inputs}}}}}")
+    assert f"called with [cache prune {options}]" in harness.log.text
+
+
+@pytest.mark.parametrize(
+    ("ref", "python", "is_active"),
+    [
+        ("v5", "3.12", True),
+        ("v5.4.2", "3.12", True),
+        ("d4b2f3b6ecc6e67c4457f6d3e41ec42d3d0fcb86", "3.12", True),
+        ("v5", "", False),
+        ("v4", "3.12", False),
+        ("v6", "3.12", False),
+        ("main", "3.12", False),
+    ],
+)
+async def test_only_setup_uv_v5_activates_an_environment_by_default(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ref: str, python: str, is_active: bool
+) -> None:
+    install_recording_uv(tmp_path, monkeypatch, "0.9.0")
+    harness = RunnerHarness(tmp_path / "harness")
+    steps = f"""
+- {{uses: astral-sh/setup-uv@{ref}, with: {{version: 0.9.0, python-version: "{python}"}}}}
+- run: test "$VIRTUAL_ENV" {"=" if is_active else "!="} "$PWD/.venv"
+"""
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+
+
 def test_a_crash_of_node_is_reported_with_its_exception() -> None:
     output = "Error [ERR_UNKNOWN]: no such module\n    at load (node:internal)\n\nNode.js v20.20.2"
     with pytest.raises(UserError, match=r"^Error \[ERR_UNKNOWN\]: no such module$"):

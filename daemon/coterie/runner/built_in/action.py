@@ -89,6 +89,15 @@ class ActionCall:
         """GITHUB_WORKSPACE as the action sees it."""
         return self.to_action(self.workspace.source)
 
+    @property
+    def action_ref(self) -> str:
+        return str(self.github.get("action_ref") or "")
+
+    @property
+    def major_version(self) -> int | None:
+        """The version of the action that the workflow names, or None for a commit or a branch."""
+        return int(match[1]) if (match := re.match(r"v(\d{1,4})(?:[.-]|$)", self.action_ref)) else None
+
     def to_action(self, path: Path) -> Path:
         """Return the path at which the action sees a host path."""
         return Path(self.container.paths.to_container(str(path))) if self.container else self.workspace.to_job(path)

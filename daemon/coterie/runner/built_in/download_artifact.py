@@ -53,7 +53,7 @@ async def _download(call: ActionCall) -> None:
             f"- {artifact.name} (ID: {compute_artifact_id(artifact)}, Size: {artifact.size_bytes}, "
             f"Expected CID: {artifact.blob})"
         )
-    flatten_single = bool(get_input(call, "name")) or not _is_before_v5(str(call.github.get("action_ref") or ""))
+    flatten_single = bool(get_input(call, "name")) or not _is_before_v5(call.action_ref)
     flatten = merge or (len(artifacts) == 1 and flatten_single)
     if not (flatten and unpack):
         check_names(artifacts)

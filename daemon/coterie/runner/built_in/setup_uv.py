@@ -16,12 +16,19 @@ from coterie.runner.built_in.helper_process import run_helper
 from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, get_tool_locations, read_output, set_up_tool
 from coterie.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
 from coterie.runner.job_helpers.version_files import parse_python_versions, parse_uv_version
+from coterie.runner.job_helpers.versions import is_in_range, parse_version
 from coterie.runner.jobs.hosted_tools import PYTHON_SHIMS_DIR
 
 _DEPENDENCY_FILES: Final = (
     *("**/*requirements*.txt", "**/*requirements*.in", "**/*constraints*.txt", "**/*constraints*.in"),
     *("**/pyproject.toml", "**/uv.lock", "**/*.py.lock"),
 )
+_COMMITS_OF_V5: Final = (
+    *("2af22b5b2d", "180f8b4439", "887a942a15", "4e3dbecc19", "b5f58b2abc", "4db96194c3"),
+    *("1edb52594c", "f94ec6bedd", "22695119d7", "0c5e2b8115", "d4b2f3b6ec"),
+)
+_FORCE_SINCE: Final = ">=0.8.24"
+"""The versions of uv that can prune the cache while a background `uv run` holds its lock."""
 _FROM_PACKAGE_INDEX: Final = "uv is installed from the Python package index"
 
 
@@ -51,10 +58,12 @@ async def _set_up_uv(call: ActionCall) -> None:
     bin_dir = f"{uv.directory}/bin"
     call.path.extend((tool_bin_dir or f"{call.variables['HOME']}/.local/bin", bin_dir))
     call.outputs |= {"uv-version": uv.version, "uv-path": f"{bin_dir}/uv", "uvx-path": f"{bin_dir}/uvx"}
+    call.state |= {name: call.outputs[name] for name in ("uv-version", "uv-path")}
     call.outputs |= {"python-version": python, "cache-hit": "false", "python-cache-hit": "false"}
     if get_lenient_boolean_input(call, "enable-cache"):
         await _restore_cache(call, python, directory)
-    if get_lenient_boolean_input(call, "activate-environment"):
+    is_v5 = call.major_version == 5 or call.action_ref.startswith(_COMMITS_OF_V5)
+    if get_lenient_boolean_input(call, "activate-environment", is_v5 and bool(get_input(call, "python-version"))):
         await _activate_environment(call, directory)
 
 
@@ -112,8 +121,10 @@ async def _restore_cache(call: ActionCall, python: str, directory: str) -> None:
 async def _save_cache(call: ActionCall) -> None:
     if not get_lenient_boolean_input(call, "enable-cache") or not get_lenient_boolean_input(call, "save-cache", True):
         return
-    if get_lenient_boolean_input(call, "prune-cache") and call.job_status == "success":
-        await read_output(call, "uv", "cache", "prune", "--ci")
+    if get_lenient_boolean_input(call, "prune-cache") and call.job_status == "success" and call.state:
+        version = parse_version(call.state["uv-version"])
+        force = ("--force",) if version and is_in_range(version, _FORCE_SINCE, allow_prereleases=True) else ()
+        await read_output(call, call.state["uv-path"], "cache", "prune", "--ci", *force)
     await save_packages(call)
 
 

@@ -3,7 +3,6 @@
 import hashlib
 import json
 import platform
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
@@ -121,5 +120,4 @@ async def read_output(call: ActionCall, *command: str, directory: str = ".") -> 
 
 def is_at_least(call: ActionCall, major: int) -> bool:
     """Return whether the workflow uses at least this major version of the action. A commit or branch counts as new."""
-    match = re.match(r"v(\d{1,4})(?:\.|$)", str(call.github.get("action_ref") or ""))
-    return match is None or int(match[1]) >= major
+    return call.major_version is None or call.major_version >= major

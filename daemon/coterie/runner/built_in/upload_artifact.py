@@ -27,13 +27,17 @@ from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 
 NAME_CONFLICT_MESSAGE: Final = "an artifact with this name already exists on the workflow run"
+_NO_MERGING: Final = (
+    "Unlike upload-artifact v3 and earlier, Coterie does not merge uploads with one name. Give each upload its own "
+    "name, and download them with `pattern` and `merge-multiple: true`"
+)
 
 
-async def store_artifact(store: ArtifactStore, name: str, file: Path, overwrite: bool) -> Artifact:
+async def store_artifact(store: ArtifactStore, name: str, file: Path, overwrite: bool, hint: str = "") -> Artifact:
     """Store a zip file as an artifact. Raise ActionFailed if the name is taken, or UserError if it is invalid."""
     check_artifact_name(name)
     if not overwrite and store.has_artifact(name):
-        raise ActionFailed(f"{NAME_CONFLICT_MESSAGE}: {name!r}")
+        raise ActionFailed(f"{NAME_CONFLICT_MESSAGE}: {name!r}{hint}")
     blob = await trio.to_thread.run_sync(store.put_file, file)
     size = os.stat(file).st_size
     digest = await trio.to_thread.run_sync(compute_artifact_digest, file)
@@ -53,6 +57,8 @@ async def _upload(call: ActionCall) -> None:
             f"Unrecognized if-no-files-found input. Provided: {no_files_policy}. "
             f"Available options: {','.join(_NO_FILES_POLICIES)}"
         )
+    if call.major_version in (1, 2, 3):  # a conflict with a job on another machine arises only after the job
+        call.write(_NO_MERGING)
     overwrite = get_boolean_input(call, "overwrite")
     uploaded = await upload_files(call, name, patterns, overwrite, archive=get_boolean_input(call, "archive", True))
     if not uploaded:
@@ -79,9 +85,11 @@ async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bo
     )
     if not get_response_int(response, "files"):
         return False
+    name = name if archive else str(response.get("name"))
+    hint = f". {_NO_MERGING}" if (call.major_version or 0) < 4 else ""
     try:
         with call.exchange.consume(archive_name) as file:
-            artifact = await store_artifact(call.store, name if archive else str(response.get("name")), file, overwrite)
+            artifact = await store_artifact(call.store, name, file, overwrite, hint)
     except (UnexpectedFile, UserError) as error:
         raise ActionFailed(f"Failed to upload the artifact: {error}") from None
     number = compute_artifact_id(artifact)
