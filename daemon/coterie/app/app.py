@@ -35,7 +35,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.identity_file import load_identity
 from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
-from coterie.runner.containers.engine import Engine, NoEngine
+from coterie.runner.containers.engine import Engine, NoEngine, SlowEngine
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.runner.jobs.job_runner import JobRunner
 from coterie.sandbox.isolation.strict import StrictUnavailable
@@ -51,6 +51,8 @@ from coterie_protocols.identity import SigningKey
 from coterie_protocols.names import CONTAINERS_LABEL
 
 log = structlog.get_logger(__name__)
+ENGINE_WAIT_S_MAX = 30.0
+"""Half of the time in which the daemon must have started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +155,11 @@ async def _run(
 
 async def _find_engine(jobs: JobRunner) -> Engine | None:
     try:
-        return await jobs.engines.find()
+        with trio.fail_after(ENGINE_WAIT_S_MAX):
+            return await jobs.engines.find()
+    except (SlowEngine, trio.TooSlowError):
+        log.warning("the container engine did not answer in time", remedy="restart the daemon to run jobs that need it")
+        return None
     except NoEngine:
         return None
 

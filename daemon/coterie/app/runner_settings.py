@@ -10,7 +10,6 @@ import trio
 
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import NoEngine, find_engine
-from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.job_helpers.runner_program import detect_forge_kinds
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
@@ -138,7 +137,7 @@ def detect_container_engine(settings: "Settings") -> str:
     try:
         return str(find_engine(settings.container_engine))
     except NoEngine as error:
-        raise UserError(f"none: {error}", INSTALL_HINT) from None
+        raise UserError(f"none: {error}", error.hint) from None
 
 
 def list_runner_kinds(settings: "Settings") -> tuple[str, ...]:

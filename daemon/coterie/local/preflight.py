@@ -17,7 +17,7 @@ from coterie.local.prediction.obstacle import Conflict, Obstacle
 from coterie.local.prediction.published_ports import find_unavailable_ports, list_publish_options
 from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
-from coterie.runner.containers.engines import INSTALL_HINT
+from coterie.runner.containers.engine import NoEngine, SlowEngine
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX, RepositoryAction, read_reference
 from coterie_protocols.workflow.expressions import to_text
@@ -113,7 +113,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
         return
     for label in missing:
         if label == CONTAINERS_LABEL:
-            yield Obstacle("service", "containers and services need a container engine", INSTALL_HINT)
+            yield _explain_missing_engine(capabilities.machine)
         else:
             yield Obstacle("label", f"no machine has the label {label}", capabilities.label_fix.format(label))
     if error := capabilities.machine.isolation_error:
@@ -152,6 +152,16 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
     if _uses_check_run_id(job, steps):
         fix = "identify the job by github.run_id and github.job, or keep the workflow on the forge"
         yield Obstacle("context", "job.check_run_id is empty", fix)
+
+
+def _explain_missing_engine(machine: Machine) -> Obstacle:
+    """The labels come from an earlier probe, which a daemon makes only when it starts."""
+    engine = machine.probe_engine(machine.settings.containers)
+    if isinstance(engine, SlowEngine):
+        return Obstacle("service", str(engine), engine.hint, is_conditional=True)
+    if isinstance(engine, NoEngine):
+        return Obstacle("service", "containers and services need a container engine", engine.hint)
+    return Obstacle("service", f"{engine} answers now, but did not before", "try again, after restarting any daemon")
 
 
 def _get_action(step: Step) -> RepositoryAction | None:

@@ -9,7 +9,6 @@ from typing import Final
 
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import EngineChoice, NoEngine, find_engine
-from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.jobs.job_outcome import JobOutcome
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
@@ -114,7 +113,7 @@ class LocalLabels:
         try:
             return str(find_engine(self._containers)), ""
         except NoEngine as error:
-            return "", str(error)
+            return "", f"({error}); {error.hint}"
 
     @cached_property
     def _capacity(self) -> Resources:
@@ -140,7 +139,7 @@ class LocalLabels:
         if not missing:
             return ""
         if CONTAINERS_LABEL in missing:
-            return f"the job needs a container engine, but none is available ({self._engine[1]}); {INSTALL_HINT}"
+            return f"the job needs a container engine, but none is available {self._engine[1]}"
         if self.as_act:
             return f"this machine does not match {', '.join(missing)}; run it anyway with -P {missing[0]}=-self-hosted"
         if any(map(is_other_platform, missing)):

@@ -183,11 +183,12 @@ def check_container_engine(settings: Settings) -> Check:
         return Check("containers", "ok", "disabled by container_engine")
     try:
         engine = detect_container_engine(settings)
+        runner_settings = build_runner_settings(settings)
+        machine = Machine(runner_settings, get_search_path(runner_settings))
+        problem = probe_containers(machine)
     except UserError as error:
         return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
-    runner_settings = build_runner_settings(settings)
-    machine = Machine(runner_settings, get_search_path(runner_settings))
-    if problem := probe_containers(machine):
+    if problem:
         fix = "for jobs that need containers, check the requirements in docs/containers.md"
         return Check("containers", "warn", f"{engine} does not work in jobs: {problem}", fix)
     if machine.is_sandboxed and (remedy := machine.job_engine_remedy):

@@ -17,7 +17,7 @@ import trio
 
 from coterie.local.local_artifact_store import LocalArtifactStore
 from coterie.local.prediction.machine import Machine
-from coterie.runner.containers.engine import EngineFailed, NoEngine
+from coterie.runner.containers.engine import EngineFailed, NoEngine, QueryTimeout, SlowEngine
 from coterie.runner.containers.job_engine import STOPPED_PREFIX
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job_request import JobRequest
@@ -58,11 +58,17 @@ class _CauseLog:
 
 
 def probe_containers(machine: Machine) -> str:
-    """Return why jobs cannot use containers, or an empty string if they can. No registry is contacted."""
+    """Return why jobs cannot use containers, or an empty string if they can. No registry is contacted.
+
+    Raise UserError if the engine is too slow to tell.
+    """
     settings = replace(machine.settings, image_dir=None, keep_failed=False, offers_sudo=False)
     directory = Path(tempfile.mkdtemp(prefix="coterie-", dir="/var/tmp" if os.access("/var/tmp", os.W_OK) else None))
     try:
         return trio.run(_probe, settings, directory, not machine.job_engine_remedy, machine.is_sandboxed)
+    except (SlowEngine, QueryTimeout, trio.TooSlowError) as error:
+        cause = str(error) or f"the test jobs did not finish within {PROBE_S_MAX:g} s"
+        raise UserError(f"not tested: {cause}", SlowEngine.hint) from None
     except (EngineFailed, NoEngine, OSError, UserError) as error:
         return str(error)
     finally:
@@ -75,12 +81,11 @@ async def _probe(settings: RunnerSettings, directory: Path, has_own_engine: bool
     await trio.to_thread.run_sync(_write_image, directory / "image.tar", image)
     await engine.query("import", str(directory / "image.tar"), image)
     try:
-        with trio.move_on_after(PROBE_S_MAX):
+        with trio.fail_after(PROBE_S_MAX):
             for name, job in _list_jobs(image, engine.is_podman, has_own_engine, is_sandboxed):
                 if problem := await _run_job(jobs, name, job, directory):
                     return problem
             return ""
-        return f"the container did not start within {PROBE_S_MAX:g} s"
     finally:
         with trio.CancelScope(shield=True):
             await engine.query("rmi", image)

@@ -5,7 +5,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from coterie.runner.containers.docker_client import has_plugin
-from coterie.runner.containers.engine import Engine, NoEngine, find_engine
+from coterie.runner.containers.engine import Engine, EngineChoice, NoEngine, find_engine
 from coterie.runner.containers.job_engine import HELPER_DIRS, find_job_engine
 from coterie.runner.containers.platforms import list_platforms
 from coterie.runner.containers.rules import ContainerRules
@@ -43,6 +43,7 @@ class Machine:
 
     settings: RunnerSettings
     search_path: str
+    _engines: dict[EngineChoice, Engine | NoEngine] = field(default_factory=dict[EngineChoice, Engine | NoEngine])
 
     @cached_property
     def _isolation(self) -> Isolation | IsolationFailed:
@@ -82,22 +83,24 @@ class Machine:
             return str(error)
         return ""
 
+    def probe_engine(self, choice: EngineChoice) -> Engine | NoEngine:
+        if choice not in self._engines:
+            try:
+                self._engines[choice] = find_engine(choice)
+            except NoEngine as error:
+                self._engines[choice] = error
+        return self._engines[choice]
+
     @cached_property
     def docker_error(self) -> str:
         """Why the user's own Docker client does not work, or an empty string."""
-        try:
-            find_engine("docker")
-        except NoEngine as error:
-            return str(error)
-        return ""
+        return str(result) if isinstance(result := self.probe_engine("docker"), NoEngine) else ""
 
     @cached_property
     def podman_version(self) -> tuple[int, ...]:
-        """Empty if Podman does not work."""
-        try:
-            return tuple(map(int, re.findall(r"\d+", find_engine("podman").version)))
-        except NoEngine:
-            return ()
+        """Empty if Podman does not work, or does not answer in time."""
+        engine = self.probe_engine("podman")
+        return () if isinstance(engine, NoEngine) else tuple(map(int, re.findall(r"\d+", engine.version)))
 
     @cached_property
     def has_container_init(self) -> bool:
@@ -113,9 +116,7 @@ class Machine:
     @cached_property
     def _restricted_engine(self) -> Engine | None:
         """The machine's engine, if sandboxed jobs have to use it instead of their own."""
-        try:
-            engine = find_engine(self.settings.containers)
-        except NoEngine:
+        if isinstance(engine := self.probe_engine(self.settings.containers), NoEngine):
             return None
         return engine if self.is_sandboxed and (self.job_engine_remedy or not engine.is_podman) else None
 

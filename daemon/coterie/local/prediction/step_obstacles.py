@@ -16,6 +16,7 @@ from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.local.prediction.published_ports import find_unavailable_ports, list_published_ports
 from coterie.runner.built_in.docker_build import DEFAULT_CONTEXT
+from coterie.runner.containers.engine import SlowEngine
 from coterie.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 
@@ -160,8 +161,10 @@ class StepInspector:
             yield from find_unavailable_ports(list_published_ports(call, self._files), machine)
         has_own_engine = machine.is_sandboxed and not remedy
         if has_own_engine and needs_engine and not machine.podman_version:
-            # The job's engine has its own storage and settings, so the cause may not affect it.
-            yield Obstacle("service", "Podman fails on this machine", "see `podman info`", is_conditional=True)
+            if isinstance(error := machine.probe_engine("podman"), SlowEngine):
+                yield Obstacle("service", str(error), error.hint, is_conditional=True)
+            else:  # The job's engine has its own storage and settings, so the cause may not affect it.
+                yield Obstacle("service", "Podman fails on this machine", "see `podman info`", is_conditional=True)
         if has_own_engine and call.program != "podman":
             yield from find_engine_limits(call, machine, self._files, self._networks)
         if self._in_container:

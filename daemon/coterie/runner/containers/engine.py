@@ -35,7 +35,7 @@ from coterie.sandbox.isolation.job_processes import (
 
 EngineChoice = Literal["auto", "podman", "docker", "none"]
 """The values of the `container_engine` setting."""
-PROBE_S_MAX: Final = 10.0
+PROBE_S_MAX: Final = 20.0
 QUERY_S_MAX: Final = 60.0
 _PREFERENCE_ORDER: Final = ("podman", "docker")
 """Podman is preferred: when it is rootless, a container escape gains only the privileges of the daemon's user."""
@@ -45,8 +45,20 @@ class EngineFailed(Exception):
     """An engine command failed. The message is the last line of its error output."""
 
 
+class QueryTimeout(EngineFailed):
+    """An engine command did not finish in time."""
+
+
 class NoEngine(Exception):
     """No usable container engine was found. The message gives the reason."""
+
+    hint = "install or repair podman or docker, and set `container_engine` to auto"
+
+
+class SlowEngine(NoEngine):
+    """An engine did not answer in time, so it is unknown whether it works."""
+
+    hint = "try again when the machine is less busy, or see how long `podman info` or `docker info` takes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +94,7 @@ class Engine:
             with trio.fail_after(timeout_s):
                 code, output, errors = await self._run(arguments)
         except trio.TooSlowError:
-            raise EngineFailed(f"{arguments[0]} timed out after {timeout_s:g} s") from None
+            raise QueryTimeout(f"{arguments[0]} timed out after {timeout_s:g} s") from None
         if code:
             raise EngineFailed(decode_error(errors) or f"exit code {code}")
         return output.decode("utf-8", "replace")
@@ -109,7 +121,7 @@ def find_engine(choice: EngineChoice) -> Engine:
     """
     if choice == "none":
         raise NoEngine("container_engine is none")
-    errors: list[str] = []
+    errors, kind = list[str](), NoEngine
     for name in _PREFERENCE_ORDER if choice == "auto" else (choice,):
         program = shutil.which(name)
         if program is None:
@@ -117,9 +129,12 @@ def find_engine(choice: EngineChoice) -> Engine:
             continue
         try:
             return _probe(program)
+        except subprocess.TimeoutExpired:
+            errors.append(f"{name} did not answer within {PROBE_S_MAX:g} s")
+            kind = SlowEngine
         except NoEngine as error:
             errors.append(f"{name} is not responding: {error}")
-    raise NoEngine("; ".join(errors))
+    raise kind("; ".join(errors))
 
 
 def _probe(program: str) -> Engine:
@@ -129,8 +144,6 @@ def _probe(program: str) -> Engine:
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S_MAX, check=False, cwd="/"
         )
         info: dict[str, Any] = json.loads(process.stdout) if process.stdout.strip() else {}
-    except subprocess.TimeoutExpired:
-        raise NoEngine(f"timed out after {PROBE_S_MAX:g} s") from None
     except (OSError, ValueError) as error:
         raise NoEngine(str(error)) from None
     if "host" in info:  # Podman, possibly installed under the name `docker`

@@ -23,9 +23,6 @@ _OLD_IMAGES: Final = ("--filter", f"label={ACTION_LABEL}", "--filter", "until=24
 _PREFIX: Final = "coterie-"
 
 
-INSTALL_HINT: Final = "install or repair podman or docker, and set `container_engine` to auto"
-
-
 class EngineProvider:
     """Provides the container engine that the `container_engine` setting selects."""
 

@@ -15,7 +15,7 @@ import trio
 
 from coterie.formats.humanize import format_binary_size
 from coterie.runner.containers.engine import EngineClient, EngineFailed, MachineSupervisor, NoEngine
-from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, generate_owner_id, remove_owned
+from coterie.runner.containers.engines import EngineProvider, generate_owner_id, remove_owned
 from coterie.runner.containers.job_engine import JobEngineService
 from coterie.runner.containers.workspace_mover import WorkspaceMover
 from coterie.runner.files.exchange import ExchangeDirectory
@@ -125,7 +125,7 @@ class JobContainers:
         try:
             engine = await self._engines.find()
         except NoEngine as error:
-            raise JobStepFailed(f"no container engine is available on this machine ({error}); {INSTALL_HINT}") from None
+            raise JobStepFailed(f"no container engine is available on this machine ({error}); {error.hint}") from None
         make_world_writable(setup.workspace, setup.tools)
         setup.exchange.make_world_writable()
         self._directory.mkdir(mode=0o700)
