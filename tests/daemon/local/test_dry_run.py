@@ -112,3 +112,9 @@ def test_a_fallback_does_not_stand_in_for_an_unknown_label(capsys: pytest.Captur
     call = f"""call: {{{CALL}, with: {{text: "${{{{ {VALUE} || 'windows-latest' }}}}"}}}}"""
     write(call, f"test: {{runs-on: '${{{{ inputs.text }}}}', {STEPS}}}")
     assert forecast(capsys) == {"prepare": True, "call": True, "call / test (...)": True}
+
+
+def test_act_lists_the_same_jobs(capsys: pytest.CaptureFixture[str]) -> None:
+    write(UNKNOWN_TEXT, f"deploy: {{if: inputs.text, {JOB}}}")
+    lines = run_command(capsys, "act", "-n").lines
+    assert any("runs" in line and "call / deploy" in line for line in lines)
