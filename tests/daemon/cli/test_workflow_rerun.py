@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from coterie.client.calls.client import Client
 from coterie.cluster.requests import RerunRequest
 from support.cli_runner import Cli
 from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
@@ -72,3 +73,12 @@ def test_cancel_reports_a_run_that_already_finished(cli: Cli, fake_daemon: FakeD
 def test_approve_decides_each_job(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("approve", RUN, "--job", "eu", "--job", "us").code == 0
     assert fake_daemon.decisions == [(RUN, "eu", False, ""), (RUN, "us", False, "")]
+
+
+def test_a_daemon_that_lacks_a_field_is_called_too_old(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rerun = Client.rerun
+    monkeypatch.setattr(Client, "rerun", lambda self, run, request: rerun(self, run, {"newer": request["jobs"]}))
+    result = cli("rerun", RUN, "-j", "a", "-j", "b")
+    assert (result.code, "too old" in result.err, fake_daemon.reruns) == (2, True, [])

@@ -55,6 +55,8 @@ class RequestRejected(UserError):
 
     def __init__(self, problem: Document) -> None:
         super().__init__(str(problem.get("detail", "the daemon rejected the request")), str(problem.get("hint", "")))
+        if self.message.endswith(("Unexpected keyword argument", "Extra inputs are not permitted")):
+            self.hint = "the running daemon may be too old for this request; upgrade it, and run: coterie restart"
         self.problem = problem
         self.code = str(problem.get("code", "internal"))
         self.exit_code = int(problem.get("exit_code", 70))
