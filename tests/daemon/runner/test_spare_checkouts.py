@@ -122,6 +122,18 @@ async def test_checkout_from_a_spare_equals_a_fresh_one(
     assert select_report(warm) == select_report(cold)
 
 
+async def test_files_are_as_old_as_git_would_have_written_them(tmp_path: Path, repository: Repository) -> None:
+    repository.commit("touch kept.c kept0")  # git sorts the files of `kept` between these
+    harness = await prepare_spare(tmp_path, repository)
+    repository.commit(SECOND)
+    steps = """- uses: actions/checkout@v5
+- run: |
+    git ls-files -z | xargs -0 stat -c %.9Y | sort --check --unique
+    test kept -nt kept/deep; test kept/deep -nt kept.c; test kept -ot kept0
+"""
+    assert used_spare(await harness.run_job(steps, source=store(harness, repository)))
+
+
 async def test_spare_copy_can_have_the_same_uncommitted_changes(tmp_path: Path, repository: Repository) -> None:
     repository.change("echo x | tee -a dirty untracked kept/edited")
     harness = await prepare_spare(tmp_path, repository)

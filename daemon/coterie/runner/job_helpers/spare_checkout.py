@@ -16,7 +16,7 @@ from coterie.runner.job_helpers.git_configuration import has_default_file_settin
 from coterie.runner.job_helpers.git_program import Git
 from coterie.runner.job_helpers.pack_index import derive_index
 from coterie.runner.job_helpers.spare_files import SpareFiles, Unsuitable
-from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import open_directory, remove_tree
 
 REPOSITORY_DIR: Final = "repository"
 _INDEX_START: Final = b"DIRC\0\0\0\2"
@@ -24,6 +24,7 @@ _STAT: Final = struct.Struct(">9I")
 """The start of an index entry: two times, the device, the inode, the mode and the owner."""
 _NAME_OFFSET: Final = 62
 _WORD: Final = 0xFFFFFFFF
+_SPAN_NS_MAX: Final = 100_000_000
 
 
 class SpareCheckout:
@@ -58,7 +59,8 @@ class SpareCheckout:
         # A rename changes a file's ctime, and a container sees other owners.
         git.run("-c", "core.checkStat=minimal", "-c", "core.trustCtime=false", "read-tree", "--reset", "-u", files)
         git.run("read-tree", "-m", "-i", "HEAD")  # without -i, git would reject a moved file that differs from HEAD
-        set_times(git.directory, self._started_ns)
+        elapsed_ns = git.directory.stat().st_mtime_ns - self._started_ns
+        set_times(git.directory, self._started_ns, max(0, min(elapsed_ns, _SPAN_NS_MAX)))
         return True
 
     def remove(self) -> None:
@@ -70,21 +72,30 @@ def list_attribute_files(git: Git, tree: str) -> list[str]:
     return [entry for entry in git.run("ls-tree", "-r", "-z", tree).split("\0") if entry.endswith(".gitattributes")]
 
 
-def set_times(directory: Path, time_ns: int) -> None:
-    """Set the modification time of all files of a checkout, and update its index so that git need not read them.
+def set_times(directory: Path, start_ns: int, span_ns: int = 0) -> None:
+    """Set the modification times of all files of a checkout, and update its index so that git need not read them.
 
-    Tools such as make must find them newer than whatever an earlier job built. The earliest such time is the best,
-    because git distrusts the entries of files that were modified in the same second as the index.
+    Tools such as make must find them newer than whatever an earlier job built, and in the order in which git writes
+    them, which is that of their paths. Early times are the best, because git distrusts the entries of files that were
+    modified in the same second as the index.
     """
-    statuses: dict[bytes, os.stat_result] = {}
-    top, times = os.fsencode(directory), (time_ns, time_ns)
-    for parent, directories, files, descriptor in os.fwalk(top):
+    top, paths = os.fsencode(directory) + b"/", list[bytes]()
+    for parent, directories, files in os.walk(top):
         if parent == top:
             directories.remove(b".git")
-        prefix = (parent + b"/")[len(top) + 1 :]
-        for name in (*directories, *files):
-            os.utime(name, ns=times, dir_fd=descriptor, follow_symlinks=False)
-            statuses[prefix + name] = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
+        prefix = os.path.join(parent, b"")[len(top) :]
+        links = [name for name in directories if os.path.islink(top + prefix + name)]
+        paths += [prefix, *(prefix + name for name in (*files, *links))]  # a directory sorts just before its entries
+    times: dict[bytes, int] = {}
+    for number, path in enumerate(sorted(paths)):
+        name = path.removesuffix(b"/")  # its directory changes at the same time
+        times[name] = times[os.path.dirname(name)] = start_ns + span_ns * number // len(paths)
+    del times[b""]
+    statuses: dict[bytes, os.stat_result] = {}
+    with open_directory(directory.resolve(), ()) as descriptor:
+        for name, time_ns in times.items():
+            os.utime(name, ns=(time_ns, time_ns), dir_fd=descriptor, follow_symlinks=False)
+            statuses[name] = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
     _update_index(directory / ".git" / "index", statuses)
 
 
