@@ -35,7 +35,7 @@ async def test_checks_out_a_clean_shallow_clone(harness: CheckoutHarness) -> Non
     test "$(git remote get-url origin)" = {harness.remote}
     test "$(git rev-list --count HEAD)" = 1
     test "$(git log -1 --format=%s)" = "commit 3"
-    ! git config user.name
+    test -z "$(git config user.name)"
     git fsck
 """
     )
@@ -273,7 +273,7 @@ async def test_repository_without_a_remote_allows_fetch_and_rejects_push(harness
     test "$(git diff --name-only FETCH_HEAD HEAD | tr '\\n' ,)" = file,only-3,
     git fetch --unshallow
     test "$(git rev-list --count HEAD)" = 3
-    ! git push origin HEAD:new 2>../stderr
+    if git push origin HEAD:new 2>../stderr; then exit 1; fi
     grep 'the submitted repository has no remote' ../stderr
 """
     )
