@@ -196,7 +196,7 @@ def _build_job_view(
         started = format_rfc3339(claim.header.time_ms)
     reused_run = replica.runs.find_result_source(run, view.spec.id)
     original_claim = claim if reused_run is None else replica.runs.get_task_state(reused_run, view.spec.id).claim
-    reuse = done.op.reuse if done else None
+    reuse = replica.runs.find_reuse_record(run, view.spec.id) if done else None
     visible_claim = claim if running or done is not None else None
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
     rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)

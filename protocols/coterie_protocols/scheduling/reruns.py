@@ -11,6 +11,7 @@ from itertools import pairwise
 from typing import Final
 
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
+from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import expand_with_dependents
 from coterie_protocols.scheduling.approval import KEPT_EXPANSION, get_gate, is_fork_request
@@ -95,8 +96,8 @@ def build_rerun_specs(
     return tuple(replace(task, fail_fast=task.fail_fast and task.job not in partial_jobs) for task in tasks)
 
 
-def find_result_source(run: Run, task: str, state: State) -> Run | None:
-    """Return the earlier run that executed a task whose result this run reuses, or None if it is not reused."""
+def _find_first_result(run: Run, task: str, state: State) -> tuple[Run | None, ReuseRecord | None]:
+    """Return the earlier attempt from which a rerun has kept a task's result, and the first record of its reuse."""
     source, done = None, run.get_task_state(task, state.authority).done
     while done is not None and run.submission is not None and run.submission.op.rerun is not None:
         previous = state.run(run.submission.op.rerun.run)
@@ -104,7 +105,17 @@ def find_result_source(run: Run, task: str, state: State) -> Run | None:
         if previous is None or earlier is None or to_task_result(earlier.op) != to_task_result(done.op):
             break
         source, run, done = previous, previous, earlier
-    record = done.op.reuse if done is not None else None
+    return source, done.op.reuse if done is not None else None
+
+
+def find_reuse_record(run: Run, task: str, state: State) -> ReuseRecord | None:
+    """Return the record of a task's reuse. A rerun does not repeat the records of the results that it keeps."""
+    return _find_first_result(run, task, state)[1]
+
+
+def find_result_source(run: Run, task: str, state: State) -> Run | None:
+    """Return the earlier run that executed a task whose result this run reuses, or None if it is not reused."""
+    source, record = _find_first_result(run, task, state)
     identical = state.run(record.source) if record and record.source and record.state == "reused" else None
     return identical if identical is not None and task in identical.specs else source
 

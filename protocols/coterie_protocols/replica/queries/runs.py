@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, Done, Release, Rerun, RunId, TaskSpec, TriggerKey
 from coterie_protocols.clock.people import Person
+from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
@@ -302,6 +303,10 @@ class RunQueries:
     def find_result_source(self, run: Run, task: str) -> Run | None:
         """Return the earlier run that executed a task whose result this run reuses."""
         return reruns.find_result_source(run, task, self._state)
+
+    def find_reuse_record(self, run: Run, task: str) -> ReuseRecord | None:
+        """Return whether and why a task took the result of an identical one, also if a rerun has kept its result."""
+        return reruns.find_reuse_record(run, task, self._state)
 
     def get_next_attempt(self, run: Run) -> int:
         """Return the attempt number of the next rerun."""
