@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -45,6 +46,8 @@ class Job:
     restores_branch_cache: bool = False
     saves_cache: bool = False
     feeds_deployment: bool = False
+    gates_deployment: bool = False
+    has_privileged_follower: bool = False
     has_slow_sibling: bool = False
     depends_on_machine: bool = False
     fails_untraced: bool = False
@@ -62,6 +65,8 @@ HISTORIES: Final = {
     "poisoned cache": (replace(TESTED, restores_branch_cache=True), Job()),
     "missing cache": (replace(TESTED, saves_cache=True), Job()),
     "deployment": (TESTED, Job(feeds_deployment=True)),
+    "gate": (TESTED, Job(gates_deployment=True)),
+    "follower": (TESTED, Job(has_privileged_follower=True)),
     "provisional": (replace(TESTED, has_slow_sibling=True), Job()),
     "dispatch": (TESTED, Job(event="workflow_dispatch")),
     "failed schedule": (TESTED, Job(event="schedule", fails_untraced=True), Job()),
@@ -112,7 +117,7 @@ class World:
             "trusted": not (original.is_fork or original.is_trial),
             "restorable": not original.restores_branch_cache,
             "saved": not original.saves_cache,
-            "unprivileged": not job.feeds_deployment,
+            "unprivileged": not (job.feeds_deployment or job.gates_deployment or job.has_privileged_follower),
             "automatic": job.event == "push" and not job.is_rerun,
             "eligible machine": job.label in ("any", ran_on),
         }
@@ -135,7 +140,9 @@ class World:
 
                 inputs = {"tree": job.tree, "platform": name if job.depends_on_machine else ""}
                 demand = Demand(inputs, output_reader="deploy" if job.feeds_deployment else "")
-                lookup = ResultFinder(machine.replica, machine.blob_fetcher, machine.wall_ms).open(task)
+                demand = replace(demand, gated="deploy" if job.gates_deployment else "")
+                find_follower = AsyncMock(return_value="deploy" if job.has_privileged_follower else "")
+                lookup = ResultFinder(machine.replica, machine.blob_fetcher, machine.wall_ms, find_follower).open(task)
                 if lookup and (match := (await lookup.find(demand, probe)).match):
                     world.check_reuse(name, job, match.run)
                     return replace(to_task_result(match.done), reuse=ReuseRecord("reused", match.run))
@@ -204,8 +211,9 @@ def test_members_agree_despite_faults(monkeypatch: pytest.MonkeyPatch, seed: int
     simulate(monkeypatch, seed=seed, faults=faults)
 
 
-def test_nothing_is_reused_once_an_older_member_has_joined(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert simulate(monkeypatch, ["merge"], others=[Member("old", ("observe",), version=5)]) == []
+@pytest.mark.parametrize("version", [5, 6])
+def test_nothing_is_reused_once_an_older_member_has_joined(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
+    assert simulate(monkeypatch, ["merge"], others=[Member("old", ("observe",), version=version)]) == []
 
 
 @pytest.mark.parametrize(

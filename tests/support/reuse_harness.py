@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -20,7 +21,7 @@ from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Artifact, Cache, Done, RunId
-from coterie_protocols.encoding import compute_event_cid
+from coterie_protocols.encoding import Cid, compute_event_cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.results import NeedResult
@@ -63,6 +64,8 @@ class Inputs:
     settings: RunnerSettings = SETTINGS
     is_enabled: bool = True
     is_run_tainted: bool = False
+    reused_gate: str = ""
+    source: Cid | None = None
 
     def with_git(self, **entries: str) -> "Inputs":
         return replace(self, git=self.git | RunMetadata(**entries))
@@ -87,6 +90,7 @@ class Machine(RunnerHarness):
         super().__init__(directory, SETTINGS)
         self.results: list[tuple[Done, str]] = []
         self.receivers: tuple[Done, ...] = ()
+        self.find_follower = AsyncMock(return_value="")
 
     async def _require(self, blobs, *_, **__) -> None:
         if not all(map(self.blobs.has, blobs)):
@@ -95,15 +99,16 @@ class Machine(RunnerHarness):
     async def start(self, inputs: Inputs) -> TaskResult:
         plan, files = plan_workflow("test.yml", inputs.workflow, event="push"), {"test.yml": inputs.workflow}
         submission = Submission(plan, "push", inputs.payload, {}, inputs.git, files, {"": inputs.variables})
-        task = self.make_task(inputs.workflow, "it", needs=inputs.needs)
+        task = self.make_task(inputs.workflow, "it", needs=inputs.needs, source=inputs.source)
         task = replace(task, plan=self.blobs.put(encode_submission(submission)))
         finder: Any = SimpleNamespace(wall_ms=get_wall_ms, fetcher=SimpleNamespace(require=self._require))
         found = tuple(
             Candidate(done.run, done, done.reuse, ref == inputs.git.ref, "", self.receivers)
             for done, ref in self.results
         )
+        gates = inputs.reused_gate, self.find_follower
         lookup = TaskLookup(
-            inputs.is_enabled, "", inputs.tree, "", lambda: inputs.is_run_tainted, finder, task, "", found
+            inputs.is_enabled, "", inputs.tree, "", lambda: inputs.is_run_tainted, finder, task, "", found, *gates
         )
         services = replace(NO_SERVICES, tokens=Tokens(), find_earlier_results=lambda _: lookup)
         self.jobs.configure(inputs.settings)

@@ -37,6 +37,7 @@ from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
+from coterie.cluster.triggers.followers import find_privileged_follower
 from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
@@ -181,13 +182,14 @@ def build_services(
     claims = ClaimResolver(peer.replica, components.blobs, components.jobs, job_values)
     signer = Signer(peer, signing_keys, barrier, claims, relay.plans, blob_fetcher, unix_ms)
     network.streams.register(SIGNER_SERVICE, signer.handle_stream)
+    find_follower = partial(find_privileged_follower, registered, components.blobs, peer.replica)
     task_services = TaskServices(
         job_values.resolve_when_readable,
         paused_jobs.create_debugger,
         job_api,
         IdentityIssuer(RelayTokenIssuer(relay, network.streams), signer, network.streams),
         lambda task: name_requesters(peer.replica, task.run, read_trigger(components.blobs, task.plan, task.event)),
-        ResultFinder(peer.replica, blob_fetcher, unix_ms).open,
+        ResultFinder(peer.replica, blob_fetcher, unix_ms, find_follower).open,
         peer.replica.members.get_name,
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)

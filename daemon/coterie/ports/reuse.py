@@ -18,6 +18,8 @@ class EarlierResults(Protocol):
     """Why the task's run neither provides nor takes results, or an empty string."""
     tree: str
     default_permissions: str
+    reused_gate: str
+    """Names a job that gates the task and has a reused result, or is empty."""
 
     def is_tainted(self) -> bool:
         """Return whether the task's run has reused artifacts or outputs of another ref by now."""

@@ -49,7 +49,8 @@ class Demand:
     """A job that is about to start. `inputs` has the digests of the inputs that every job has.
 
     `caches` are those that it could restore, and `artifacts` are the names that its run has already. `output_reader`
-    and `artifact_reader` name a privileged job that its outputs or artifacts can reach, if there is one.
+    and `artifact_reader` name a privileged job that its outputs or artifacts can reach, if there is one. `gated` names
+    one that depends on its result.
     """
 
     inputs: Mapping[str, str]
@@ -58,6 +59,7 @@ class Demand:
     output_reader: str = ""
     artifact_reader: str = ""
     has_dependents: bool = False
+    gated: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +93,7 @@ def find_run_obstacle(op: Submit, provenance: Provenance) -> str:
         return "its run is placed as a whole, or is at-most-once"
     if provenance.tree:
         return ""
-    return "a member with an older release started its run" if op.source else "its run has no source tree"
+    return "a member had an older release when its run started" if op.source else "its run has no source tree"
 
 
 def find_trigger_obstacle(op: Submit) -> str:
@@ -105,6 +107,8 @@ def find_trigger_obstacle(op: Submit) -> str:
 
 def decide(demand: Demand, candidates: Iterable[Candidate], known: Mapping[str, str], now_ms: int) -> Verdict:
     """Find the newest identical job. `known` has the digests of the job's other inputs, as far as they were needed."""
+    if demand.gated:
+        return Verdict(note=f"it gates {demand.gated}")
     note, current = "", {**known, **demand.inputs}
     for candidate in sorted(candidates, key=lambda item: (item.done.ended_ms, item.run), reverse=True):
         inputs, run = candidate.record.inputs, candidate.run[:RUN_CHARS_SHOWN]

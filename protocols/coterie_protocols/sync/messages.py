@@ -54,8 +54,6 @@ UNTRUSTED_CODE_VERSION: Final = 6
 """The first version that restricts Dependabot's runs and has the strict sandbox."""
 PEOPLE_VERSION: Final = 6
 """The first version that accepts a member's word about a person."""
-REUSE_VERSION: Final = 6
-"""The first version that tells a reused result from that of a job that ran."""
 HEARTBEATS_VERSION: Final = 6
 """The first announcement version whose senders accept a `Heartbeat` in place of an announcement."""
 PACKED_TREES_VERSION: Final = 6
@@ -64,6 +62,8 @@ STRICT_CANCELS_VERSION: Final = 6
 """The first version that follows version 4 of the rules."""
 RERUN_JOBS_VERSION: Final = 7
 """The first version that reruns several selected jobs."""
+REUSE_VERSION: Final = 7
+"""The version of release 0.5.0, the first that observes Git and always runs the jobs that gate privileged ones."""
 VERSION: Final = 7
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

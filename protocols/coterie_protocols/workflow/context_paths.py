@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from itertools import islice
 from typing import Final
 
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Expression, Index, Node, walk
@@ -15,30 +14,9 @@ _VARIABLE: Final = re.compile(
     r"|RUN_(?:ID|NUMBER|ATTEMPT)|WORKFLOW_(?:REF|SHA))\b"
 )
 """The default variables that differ between two runs of one workflow."""
-ARGUMENT_GAP: Final = r"""(?:[,\[\\]\r?\n|[ \t"',\[]){1,80}"""
-"""The pattern of what separates two arguments, in a shell command or in a list of strings."""
-_ARGUMENTS: Final = r"(?:[,\[\\]\r?\n|[^\r\n;&|]){0,300}"
-_GIT_OPTIONS: Final = rf"""-{_ARGUMENTS}[\s"',]"""
-"""Everything up to some later argument, because the value of an option can contain spaces."""
-_GIT_COMMANDS: Final = (
-    r"(?:archive|blame|branch|bundle|cat-file|cherry|describe|diff-tree|for-each-ref|format-patch|(?:ref|short)?log"
-    r"|merge-base|name-rev|notes|rev-list|show|symbolic-ref|tag|verify-commit|whatchanged|worktree)\b",
-    r"rev-parse\b(?! --(?:show-toplevel|git-dir|is-inside-work-tree) *(?:[)`;&|>\n]|$))",
-    r"status(?:(?! (?:-[sz]|--short|--porcelain))[^\n;&|]){0,200}(?:[)`>]|\|(?!\|))",
-    r"status[^\n;&|]{0,200}(?:-s?bs?|--branch)\b",
-)
-"""The commands whose results depend on the commit or the ref, and not only on the tree."""
-_GIT_CALL: Final = re.compile(f"git{ARGUMENT_GAP}")
-GIT_CALLS_MAX: Final = 2000
-"""A program with more would take too long to search, and is assumed to read everything."""
-_OTHER_MENTIONS: Final = {
-    ("runner.name",): re.compile(r"RUNNER_NAME\b"),
-    ("github.run_id",): re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
-    ("github.sha", "github.ref"): re.compile(
-        rf"git(?:/(?:(?:FETCH_)?HEAD|logs|(?:packed-)?refs|shallow)\b"
-        rf"|{ARGUMENT_GAP}(?:{_GIT_OPTIONS})?(?:{'|'.join(_GIT_COMMANDS)})"
-        rf"|{ARGUMENT_GAP}[a-z-]{_ARGUMENTS}(?:\b(?:origin|refs)/|(?:HEAD|@)[~^]|@\{{))"
-    ),
+_OTHER_VARIABLES: Final = {
+    "runner.name": re.compile(r"RUNNER_NAME\b"),
+    "github.run_id": re.compile(r"COTERIE_(?:RUN|TOKEN|ATTEMPT|IDEMPOTENCY_KEY)\b"),
 }
 _COMPUTED_NAME: Final = re.compile(r"GITHUB_(?![A-Z])")
 _LISTING: Final = re.compile(
@@ -72,11 +50,9 @@ def _get_key(index: Node) -> str:
 
 
 def find_program_paths(text: str) -> set[str]:
-    """Return the paths whose values a script or program appears to read from default variables, or from Git."""
-    if any(islice(_GIT_CALL.finditer(text), GIT_CALLS_MAX, None)):
-        return {"github", "runner"}
+    """Return the paths whose values a script or program appears to read from default variables."""
     variables = {f"github.{name.lower()}" for name in _VARIABLE.findall(text)}
-    return variables | {path for paths, pattern in _OTHER_MENTIONS.items() if pattern.search(text) for path in paths}
+    return variables | {path for path, pattern in _OTHER_VARIABLES.items() if pattern.search(text)}
 
 
 def find_script_paths(text: str) -> set[str]:

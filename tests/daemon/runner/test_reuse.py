@@ -20,7 +20,7 @@ from coterie.runner.containers.image_stores import StoredImage, open_job_stores
 from coterie.runner.containers.images import predict_image_id
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job_trace import JobTrace
-from coterie.runner.reuse.job_inputs import find_job_obstacle, find_readers
+from coterie.runner.reuse.job_inputs import find_gated_job, find_job_obstacle, find_readers
 from coterie.runner.runs.workflow_instance import RunValues
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
@@ -380,39 +380,16 @@ async def test_a_lookup_that_would_find_another_cache(machine: Machine) -> None:
         assert "unknown: cache" in await machine.explain(inputs.merged(caches=(newer, *caches)))
 
 
-@pytest.mark.parametrize("command", ["git branch --show-current", "git -C . rev-parse HEAD", "cat .git/HEAD"])
-async def test_a_script_that_asks_git_depends_on_the_ref_too(machine: Machine, command: str) -> None:
-    await machine.provide(inputs := build(f"- run: {command} || true"))
-    assert (await machine.explain(inputs.with_git(ref=MAIN))).endswith("unknown: github.ref")
-
-
 @pytest.mark.parametrize(
     "script",
     [
-        "git \\\n  log -1",
-        'run(["git", "-C", root, "describe"])',
-        "exec('git', [\n  'rev-parse', 'HEAD'])",
-        'git -c user.name="A B" --git-dir .git log',
-        "git rev-parse --show-toplevel HEAD",
-        '["git","--no-pager","-C",".","log"]',
-        'git -C "$(dirname "$0")" log',
-        "git status -sb",
-        "git status --porcelain --branch",
-        "git status | grep main",
-        'text="$(git status)"',
-        "git diff --quiet origin/main",
-        "git format-patch -1",
-        "ls .git/refs/heads",
         "env | grep main",
         "true; printenv > build-info",
         "name=GITHUB_$suffix",
-        *("git diff --check HEAD~1", "git checkout HEAD^", "git diff @{u}", "git worktree list", "git cherry"),
-        *("git status -uno | grep main", "git status 2>&1 | grep main", "git status --show-stash > info"),
         *("/usr/bin/env | sort", "env 2>&1 | sort", "env -u HOME > info", 'sh -c "env > info"', "sudo -E env | sort"),
         *("export -p > info", "declare -x | sort", "set | grep main", "printenv --null > info"),
-        *("env \\\n  | sort", "git status \\\n  --branch", "env\t| sort", "sh -c 'env' | sort", "exec > info\nenv"),
+        *("env \\\n  | sort", "env\t| sort", "sh -c 'env' | sort", "exec > info\nenv"),
         *("{ env; } | sort", "{\n  env # all\n  date\n} > info", "all=$(\n  printenv\n)", "(env && date) > info"),
-        pytest.param("git -" * 10_000, id="too many calls to search"),
     ],
 )
 def test_other_ways_to_read_the_ref(script: str) -> None:
@@ -423,19 +400,15 @@ def test_other_ways_to_read_the_ref(script: str) -> None:
 @pytest.mark.parametrize(
     "script",
     [
-        'cd "$(git rev-parse --show-toplevel)"',
-        "git status --porcelain | wc -l; git status || true; git diff --exit-code",
-        "apt-get install git\nlog done",
-        "git status -s | wc -l; git status -uno --short > changes; git diff HEAD; (set -e); export A=1 > /dev/null",
+        "digit show; git log; (set -e); export A=1 > /dev/null",
         "#!/usr/bin/env bash\nenv -u GITHUB_EVENT_PATH pnpm test | tee log",
         "groups = defaultdict(set)",
         *("env", "date\nprintenv\n", "env \\\n  A=1 \\\n  make | tee log", "set -e\nexport A=1\nmake | tee log"),
         "#!/usr/bin/env bash\npython -m venv env\nmake > log",
         "env A=1 make | tee log; go env | sort; cat .env >> $GITHUB_ENV",
-        pytest.param("git " + '-c "--a" ' * 1000 + " " * 100_000, id="long"),
     ],
 )
-def test_scripts_that_depend_only_on_the_tree(script: str) -> None:
+def test_scripts_that_name_no_default_variable(script: str) -> None:
     (trace := JobTrace(is_enabled=True)).record_program([script])
     assert not trace.paths
 
@@ -458,7 +431,7 @@ async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_
         return inputs.merged(workflow=inputs.workflow + "\n" + "".join(lines))
 
     await machine.provide(plain := build("- run: 'true'"))
-    assert await machine.explain(add(plain, "needs: it, environment: production")) == "reused"
+    assert await machine.explain(add(plain, "environment: production")) == "reused"
     await machine.provide(outputs := build("- run: 'true'", job="outputs: {a: b}"))
     result = await machine.start(outputs.merged())
     assert (result.outputs, result.reuse.is_tainted) == ({"a": "b"}, False)
@@ -466,7 +439,7 @@ async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_
     assert await machine.explain(add(outputs, "environment: production")) == "reused"
     assert "job job1" in await machine.explain(add(outputs, "needs: it", "needs: job0, permissions: write-all"))
     assert "job job1" in await machine.explain(add(outputs, "needs: it", "permissions: write-all"))
-    assert await machine.explain(replace(add(outputs, "needs: it, environment: production"), git=GIT)) == "reused"
+    assert await machine.explain(replace(add(outputs, "needs: it", "permissions: write-all"), git=GIT)) == "reused"
 
     uploads = build("- run: touch f\n- uses: actions/upload-artifact@v4\n  with: {path: f}")
     done = await machine.provide(uploads)
@@ -511,6 +484,49 @@ async def test_what_another_ref_produced_cannot_enter_a_cache(
     done = await machine.provide(Inputs(text, needs=needs).merged(is_run_tainted=is_tainted))
     assert (bool(done.caches), "so it saves no caches" in machine.log.text) == (saves, not saves)
     assert done.reuse.is_tainted == is_tainted  # a rerun can keep this result, but repeat the reused one
+
+
+OTHER: Final = "runs-on: any, steps: [{run: x}]"
+
+
+@pytest.mark.parametrize(
+    "jobs",
+    [
+        [f"deploy: {{{OTHER}, needs: it, environment: production}}"],
+        [f"deploy: {{{OTHER}, needs: it, if: always(), permissions: {{id-token: write}}}}"],
+        [f"deploy: {{{OTHER}, needs: all, env: {{A: '${{{{ secrets.A }}}}'}}}}", f"all: {{{OTHER}, needs: it}}"],
+        [
+            f"deploy: {{{OTHER}, needs: each, environment: production}}",
+            f"each: {{{OTHER}, needs: it, strategy: {{matrix: '${{{{ fromJSON(needs.it.outputs.a) }}}}'}}}}",
+        ],
+    ],
+    ids=["direct", "always", "indirect", "deferred"],
+)
+async def test_a_job_that_gates_a_privileged_one_always_runs(machine: Machine, jobs: list[str]) -> None:
+    await machine.provide(plain := build("- run: 'true'"))
+    gate = replace(plain, workflow="\n  ".join((plain.workflow.rstrip(), *jobs)))
+    assert await machine.explain(plain.merged()) == "reused"
+    assert await machine.explain(gate.merged()) == await machine.explain(gate) == "it gates the privileged job deploy"
+
+
+async def test_a_job_runs_unless_its_followers_are_known_to_be_unprivileged(machine: Machine) -> None:
+    await machine.provide(inputs := build("- run: 'true'"))
+    machine.find_follower.side_effect = ["the privileged job deploy", UserError("no member has it")]
+    assert await machine.explain(inputs.merged()) == "it gates the privileged job deploy"
+    assert (await machine.explain(inputs.merged())).endswith("are unreadable: no member has it")
+
+
+@pytest.mark.parametrize(("job", "status"), [("permissions: write-all", "failure"), ("", "success")])
+async def test_a_privileged_job_does_not_start_behind_a_reused_gate(machine: Machine, job: str, status: str) -> None:
+    result = await machine.start(build("- run: 'true'", job=job).merged(reused_gate="the job test of run 1"))
+    assert (result.status, "the job test of run 1 was reused" in result.reason) == (status, status == "failure")
+
+
+async def test_the_result_of_a_release_that_did_not_observe_git(machine: Machine) -> None:
+    done = await machine.provide(inputs := build("- run: 'true'"))
+    older = {name: digest for name, digest in done.reuse.inputs.items() if name != "release of Coterie"}
+    machine.results[:] = [(replace(done, reuse=replace(done.reuse, inputs=older)), GIT.ref)]
+    assert (await machine.explain(inputs.merged())).endswith("unknown: release of Coterie")
 
 
 async def test_a_job_that_has_become_privileged_does_not_start_in_a_tainted_run(machine: Machine) -> None:
@@ -595,9 +611,9 @@ def test_a_stored_token_makes_the_jobs_of_a_caller_privileged() -> None:
         name: f"on: workflow_call\njobs: {{it: {{{job}}}}}",
     }
     called = open_call(files)
-    assert find_readers(called, called.submission.plan.jobs[0], {}) == ("", "")
+    assert find_gated_job(called, called.submission.plan.jobs[0], {}) == ""
     called.parent[0].values = RunValues({"": {"GITHUB_TOKEN": "stored"}})
-    assert find_readers(called, called.submission.plan.jobs[0], {})[0] == "the privileged job publish"
+    assert find_gated_job(called, called.submission.plan.jobs[0], {}) == "the privileged job publish"
 
 
 async def test_a_tag_matches_only_an_image_that_the_job_would_not_pull(tmp_path: Path) -> None:

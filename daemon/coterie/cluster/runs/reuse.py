@@ -1,6 +1,6 @@
 """Finds the earlier results that a task could reuse, and describes the decisions that members have recorded."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -17,15 +17,16 @@ from coterie_protocols.clock.placement import PREFERRED_MAX
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.effects import StartTask
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.results import is_failed_job
+from coterie_protocols.results import expand_with_dependents, is_failed_job
 from coterie_protocols.scheduling import reuse
 from coterie_protocols.scheduling.reuse import Candidate, Demand, Verdict
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.workflow_starter import CHAIN_MAX, parse_activity_key
 from coterie_protocols.sync.messages import REUSE_VERSION
 
 RUNS_COMPARED_MAX: Final = 16
@@ -47,6 +48,8 @@ class ResultFinder:
     replica: Replica
     fetcher: BlobFetcher
     wall_ms: Callable[[], int]
+    find_follower: Callable[[Run, str], Awaitable[str]]
+    """See `triggers.followers.find_privileged_follower`."""
 
     def open(self, task: StartTask) -> "TaskLookup | None":
         """Return the earlier results of a task, or None unless it belongs to an added repository."""
@@ -55,8 +58,8 @@ class ResultFinder:
         repository = repositories.get(provenance.repository_id) if provenance else None
         if not (run and run.submission and provenance and repository) or repository.mode != "added":
             return None
-        obstacle = self._find_run_obstacle(run, provenance)
-        refusal = obstacle or reuse.find_trigger_obstacle(run.submission.op) or self._find_older_members(run)
+        obstacle = self._find_older_members(run) or self._find_run_obstacle(run, provenance)
+        refusal = obstacle or reuse.find_trigger_obstacle(run.submission.op)
         earlier = [] if refusal else list(self._iter_results(run, task.task, provenance, provenance.tree))
         if candidates := tuple(self._iter_candidates(run, provenance, earlier)):
             earlier += self._iter_results(run, task.task, provenance, "")  # a scheduled run does not record its tree
@@ -64,9 +67,27 @@ class ResultFinder:
         is_enabled = bool(repository.reuse_results)
         permissions = repository.default_permissions
         is_tainted = partial(self.replica.runs.is_tainted, run)
+        gates = self.find_reused_gate(run, task.task), partial(self.find_follower, run, permissions)
         return TaskLookup(
-            is_enabled, obstacle, provenance.tree, permissions, is_tainted, self, task, refusal, candidates
+            is_enabled, obstacle, provenance.tree, permissions, is_tainted, self, task, refusal, candidates, *gates
         )
+
+    def find_reused_gate(self, run: Run, task: str) -> str:
+        """Name a reused job that a task needs, or one in the runs that led to its run through `workflow_run`.
+
+        A job can have become a gate since it was reused, and a rerun can keep a result that an older release reused.
+        """
+        runs = self.replica.runs
+        for depth in range(CHAIN_MAX + 1):
+            for other in run.specs if depth else sorted(expand_with_dependents(run.get_needs(task), run.get_needs)):
+                if (record := runs.find_reuse_record(run, other)) and record.state == "reused":
+                    return f"the job {other} of run {run.id[:RUN_CHARS_SHOWN]}"
+            origin = runs.get_original(run).origin
+            followed = parse_activity_key(origin.trigger_key) if origin and origin.trigger_key else None
+            if followed is None or (upstream := runs.get(followed.run)) is None:
+                break
+            run = upstream
+        return ""
 
     def _find_run_obstacle(self, run: Run, provenance: Provenance) -> str:
         own, original = run.submission, self.replica.runs.get_original(run).submission
@@ -76,7 +97,7 @@ class ResultFinder:
 
     def _find_older_members(self, run: Run) -> str:
         if older := self.replica.members.find_older_than(REUSE_VERSION):
-            return f"{format_names(sorted(map(self.replica.members.get_name, older)))} must be upgraded to 0.4.0 first"
+            return f"{format_names(sorted(map(self.replica.members.get_name, older)))} must be upgraded to 0.5.0 first"
         return "its run follows the rules of an older release" if run.sequence is None else ""
 
     def _iter_results(self, run: Run, task: str, own: Provenance, tree: str) -> Iterator[_Result]:
@@ -128,6 +149,8 @@ class TaskLookup:
     task: StartTask
     refusal: str
     candidates: tuple[Candidate, ...]
+    reused_gate: str
+    find_follower: Callable[[], Awaitable[str]]
 
     def is_tainted(self) -> bool:
         return self.check_taint()
@@ -135,6 +158,12 @@ class TaskLookup:
     async def find(self, demand: Demand, probe: Probe) -> Verdict:
         if self.refusal:
             return Verdict(note=self.refusal)
+        if self.candidates and not demand.gated:
+            try:
+                with trio.fail_after(PROBE_S_MAX):
+                    demand = replace(demand, gated=await self.find_follower())
+            except (UserError, BadMessage, trio.TooSlowError) as error:
+                return Verdict(note=f"the workflows that may follow its run are unreadable: {str(error) or 'timeout'}")
         known: dict[str, str] = {}
 
         async def learn(name: str) -> None:

@@ -43,6 +43,7 @@ from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.replica.local_requests import require_recordable
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
+from coterie_protocols.sync.messages import REUSE_VERSION
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
 from coterie_protocols.workflow.privileged_jobs import find_artifact_reader
@@ -214,6 +215,8 @@ class CommitWorkflows:
         trigger_key = self._build_trigger_key(request.file, event)
         mode, provenance = self.subscription.get_mode(request.file), self.build_provenance(event)
         moved_as = read_workflow_name(request.text) if mode == "moved" else ""
+        if self.repository.reuse_results and self.starter.peer.replica.members.find_older_than(REUSE_VERSION):
+            tree = ""  # with it, an older member would reuse jobs under its own, weaker rules
         provenance = replace(provenance, moved_as=moved_as, is_shadow=mode == "shadow", tree=tree)
         submitter = self.starter.registry.submitter
         op = await submitter.build_op(request, source, trigger_key, provenance, self.subscription.find_shared)
@@ -267,7 +270,9 @@ class CommitWorkflows:
             existing = registrations.get(self.qualify_name(path))
             events, schedules = (existing.op.events, existing.op.schedules) if existing else ((), ())
             for trigger in () if isinstance(triggers, UserError) else triggers:
-                is_new_follower = trigger.event == WORKFLOW_RUN and WORKFLOW_RUN not in events
+                # The registered followers decide which of the commit's jobs may be reused, so any change counts.
+                is_outdated = WORKFLOW_RUN not in events or bool(self.repository.reuse_results)
+                is_new_follower = trigger.event == WORKFLOW_RUN and is_outdated
                 if is_new_follower or not set(trigger.schedules).issubset(schedules):
                     return True
         return False

@@ -68,7 +68,11 @@ async def _check_out(call: ActionCall) -> None:
             "own": True,
         }
         options["run_ref"] = "" if is_fetched or not call.github.get("sha") else call.github.get("ref") or ""
-    response = await _run_checkout(call, directory, archive, url, options)
+    with call.trace.check_out() as git_dirs:
+        response = await _run_checkout(call, directory, archive, url, options)
+        if response.get("commit") and response.get("has_repository", True):
+            source = call.workspace.root.resolve() / call.workspace.source.relative_to(call.workspace.root)
+            git_dirs.add(source / Path(directory).relative_to(call.source_dir) / ".git")
     if response.get("has_extra_history"):  # another commit with this tree would not have it
         call.trace.record_commit()
     if is_run_repository:
@@ -100,7 +104,7 @@ async def _run_checkout(
     host, staging_dir = call.on_host(), call.exchange.get_path(generate_file_name("checkout"))
     inputs: dict[str, Json] = {**options, "staged": True}
     response = await _run_with_spare(host, env, inputs, directory=staging_dir, archive=archive, url=url)
-    await run_helper(
+    response |= await run_helper(
         call,
         "container_checkout.copy",
         source=staging_dir,

@@ -20,7 +20,7 @@ def find_missing(programs: list[str]) -> dict[str, str]:
     return {"missing": next((name for name in ("git", *programs) if not shutil.which(name)), "")}
 
 
-def copy(source: str, directory: str, clean: bool, safe: bool) -> dict[str, str]:
+def copy(source: str, directory: str, clean: bool, safe: bool) -> dict[str, bool]:
     """Copy a checkout, so that the container's user owns it. As on GitHub, an image without git gets only the files."""
     dest, has_git = Path(directory), shutil.which("git") is not None
     prepare_directory(dest, clean)
@@ -29,7 +29,7 @@ def copy(source: str, directory: str, clean: bool, safe: bool) -> dict[str, str]
     elif safe:
         Git(Path("/")).run("config", "--global", "--add", "safe.directory", directory)
     _copy_entries(Path(source), dest, has_git)
-    return {}
+    return {"has_repository": has_git}
 
 
 def _copy_entries(source: Path, dest: Path, includes_repository: bool) -> None:

@@ -144,7 +144,7 @@ class JobRunner:
             labels, settings = request.job.labels, self.settings
             gpu_count = parse_request(labels, settings.explicit_labels).gpus
             shared = settings.shares_gpus or parse_request(labels).gpus > 0
-            watch = config.trace.watch_event_file(workspace.files / "event.json")
+            watch = config.trace.watch_files(workspace.files / "event.json")
             async with self._gpus.acquire(gpu_count, shared=shared) as gpus, watch:
                 outcome = await self._launch(request, gpus)
         finally:

@@ -1,34 +1,40 @@
 """Records what a running job depends on, so that a later job can tell whether it is identical."""
 
 import json
+import os
 import re
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
-from coterie.sandbox.untrusted_files import read_guarded
+from coterie.sandbox.untrusted_files import is_free_of_symlinks, read_guarded
 from coterie_protocols.clock.job_files import Artifact, Cache
-from coterie_protocols.workflow.context_paths import (
-    ARGUMENT_GAP,
-    find_expression_paths,
-    find_program_paths,
-    find_script_paths,
-)
+from coterie_protocols.workflow.context_paths import find_expression_paths, find_program_paths, find_script_paths
 from coterie_protocols.workflow.expressions import Expression
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
+if TYPE_CHECKING:
+    from coterie.system.file_watch import FileWatch
+
 ARTIFACTS: Final = "artifacts"
 HEAD_TREE: Final = "tree of the pull request's head"
 OPT_OUT_VARIABLE: Final = "COTERIE_REUSE"
+IGNORE_GIT: Final = "ignore-git"
+GIT_ENTRIES_MAX: Final = 2000
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
 LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
-_ENGINE_COMMAND: Final = re.compile(rf"(?:bin/|(?<![\w./-]))(?:docker|podman)(?:-compose)?{ARGUMENT_GAP}[a-z-]")
+_TREE_ONLY: Final = frozenset({"index", "hooks", "lfs"})
+"""The entries of `.git` that are the same for all commits with one tree."""
+_ARGUMENT_GAP: Final = r"""(?:[,\[\\]\r?\n|[ \t"',\[]){1,80}"""
+"""The pattern of what separates two arguments, in a shell command or in a list of strings."""
+_ENGINE_COMMAND: Final = re.compile(rf"(?:bin/|(?<![\w./-]))(?:docker|podman)(?:-compose)?{_ARGUMENT_GAP}[a-z-]")
 _CHECKOUT: Final = "actions/checkout"
 _HEAD_SHA: Final = "github.event.pull_request.head.sha"
 _OWN_COMMIT: Final = re.compile(rf"\$\{{\{{ *(?:{re.escape(_HEAD_SHA)}(?: *\|\| *github\.sha)?|github\.sha) *\}}\}}")
@@ -66,6 +72,9 @@ class JobTrace:
     obstacle: str = ""
     _has_run_program: bool = False
     _is_tainted: bool = False
+    _git_watch: "FileWatch | None" = None
+    _git_dirs: set[Path] = field(default_factory=set[Path])
+    _ignores_git: bool = False
 
     @property
     def is_tainted(self) -> bool:
@@ -92,6 +101,8 @@ class JobTrace:
     def record_env(self, env: Mapping[str, Json]) -> None:
         """Record evaluated variables, which can opt out in ways that the job's definition does not show."""
         self.block(find_opt_out(env))
+        self._record_git_reads()
+        self._ignores_git = env.get(OPT_OUT_VARIABLE) == IGNORE_GIT
 
     def record_commit(self) -> None:
         """Record that the job can have seen which commit and ref it runs for."""
@@ -166,23 +177,71 @@ class JobTrace:
         self.inherit_taint()
 
     @asynccontextmanager
-    async def watch_event_file(self, path: Path) -> AsyncGenerator[None]:
+    async def watch_files(self, event_file: Path) -> AsyncGenerator[None]:
+        """Observe the event file and the repositories of checkouts while the job runs."""
         if not self.is_enabled:
             yield
             return
-        from coterie.system.file_watch import watch_for_open  # lazy: `coterie run` traces nothing
+        from coterie.system.file_watch import open_file_watch  # lazy: `coterie run` traces nothing
 
-        async with watch_for_open(path) as was_opened:
-            yield
-            if was_opened is None:
+        async with open_file_watch() as event_watch, open_file_watch() as self._git_watch:
+            if not event_watch.add(event_file):
                 self.block("its machine cannot observe the event file; raise the sysctl fs.inotify.max_user_instances")
-            elif was_opened():
+            yield
+            if event_watch.was_opened():
                 self.block("it read the event file")
+            self._record_git_reads()
+
+    @contextmanager
+    def check_out(self) -> Generator[set[Path]]:
+        """Disregard what a checkout itself reads. It adds the host's path of its `.git` to the yielded set."""
+        self._record_git_reads()
+        yield (created := set[Path]())
+        self._git_dirs |= created
+        self._watch_git(created)
+        if self._git_watch is not None:
+            self._git_watch.was_opened()
+
+    def _record_git_reads(self) -> None:
+        if self._git_watch is not None and self._git_watch.was_opened():
+            if self._ignores_git:
+                self._watch_git(filter(os.path.lexists, self._git_dirs))  # Git replaces the files that it changes
+            else:
+                self.block(f"it read Git's refs or history ({OPT_OUT_VARIABLE}: {IGNORE_GIT} allows that)")
+
+    def _watch_git(self, git_dirs: Iterable[Path]) -> None:
+        watch = self._git_watch
+        if watch is not None and not all(_watch_repository(git_dir, watch) for git_dir in git_dirs):
+            self.block("its machine could not observe whether it read Git's refs or history")
+
+
+def _watch_repository(git_dir: Path, watch: "FileWatch") -> bool:
+    """Watch the files of a repository, and return whether that was possible.
+
+    Directories are not watched, because `hashFiles` and the measurement of disk use list them.
+    """
+    pending = [git_dir]
+    try:
+        for _ in range(GIT_ENTRIES_MAX):
+            if (path := pending.pop()).is_symlink():
+                break
+            if path.is_dir():
+                with os.scandir(path) as scan:
+                    entries = (entry for entry in scan if path != git_dir or entry.name not in _TREE_ONLY)
+                    pending += map(Path, islice(entries, GIT_ENTRIES_MAX))
+            elif not watch.add(path):
+                break
+            if not pending:
+                return is_free_of_symlinks(git_dir)  # a link can lead elsewhere in the job's sandbox
+    except OSError:
+        return False
+    return False
 
 
 def find_opt_out(*envs: Mapping[str, Json]) -> str:
     """Return an obstacle if one of these environments turns reuse off."""
-    return f"it sets {OPT_OUT_VARIABLE}" if any(env.get(OPT_OUT_VARIABLE, "true") != "true" for env in envs) else ""
+    is_off = any(env.get(OPT_OUT_VARIABLE, "true") not in ("true", IGNORE_GIT) for env in envs)
+    return f"it sets {OPT_OUT_VARIABLE}" if is_off else ""
 
 
 def find_own_commit(key: str, templates: Mapping[str, str]) -> str:

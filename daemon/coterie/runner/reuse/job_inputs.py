@@ -22,6 +22,7 @@ from coterie.sandbox.workspace import Workspace
 from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.reuse import Demand, digest_cache, digest_input
+from coterie_protocols.sync.messages import REUSE_VERSION
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.privileged_jobs import list_dependent_jobs, list_privileged_jobs
 from coterie_protocols.workflow.secret_usage import ALL
@@ -76,10 +77,20 @@ def _list_privileged(workflow: WorkflowInstance, default: Permissions) -> list[s
     return list_privileged_jobs(submission.plan.file, submission.files, submission.git.host_type, writes)
 
 
+def find_gated_job(workflow: WorkflowInstance, job: PlannedJob, default: Permissions) -> str:
+    """Name a privileged job that needs the job or one of its callers, directly or indirectly, whatever its `if`."""
+    for level, own in _iter_levels(workflow, job):
+        privileged, dependents = _list_privileged(level, default), list_dependent_jobs(level.submission.plan, own.job)
+        if gated := dependents if ALL in privileged else dependents.intersection(privileged):
+            return f"the privileged job {level.prefix}{min(gated)}"
+    return ""
+
+
 def find_readers(workflow: WorkflowInstance, job: PlannedJob, default: Permissions) -> tuple[str, str]:
     """Name a privileged job that the job's outputs can reach, and one that its artifacts can reach.
 
-    Every job of the run can download an artifact, and every dependent job can turn an output into one.
+    Every job of the run can download an artifact, and every dependent job can turn an output into one. The
+    privileged jobs that receive the outputs directly are those of `find_gated_job`.
     """
     privileged, dependents = _list_privileged(workflow, default), list_dependent_jobs(workflow.submission.plan, job.job)
     git = workflow.submission.git
@@ -89,10 +100,8 @@ def find_readers(workflow: WorkflowInstance, job: PlannedJob, default: Permissio
         outer_outputs, outer_artifacts = "", "a privileged workflow of the default branch"
     else:
         outer_outputs, outer_artifacts = "", git.artifact_reader and f"the workflow {git.artifact_reader}"
-    names = {key: f"the privileged job {workflow.prefix}{key}" for key in privileged}
-    artifacts = next(iter(names.values()), outer_artifacts)
-    direct = next((name for key, name in names.items() if key in dependents), "")
-    return direct or (artifacts if dependents else outer_outputs), artifacts
+    artifacts = f"the privileged job {workflow.prefix}{privileged[0]}" if privileged else outer_artifacts
+    return artifacts if dependents else outer_outputs, artifacts
 
 
 def build_demand(
@@ -115,11 +124,12 @@ def build_demand(
         {artifact.name for artifact in store.list_artifacts()},
         *find_readers(workflow, job, default),
         any(list_dependent_jobs(level.submission.plan, own.job) for level, own in _iter_levels(workflow, job)),
+        find_gated_job(workflow, job, default),
     )
 
 
 def describe_machine(settings: RunnerSettings, isolation: str, key: SigningKey) -> dict[str, str]:
-    """Return the digests of the platform, and of the settings that steps can see.
+    """Return the digests of the release, the platform and the settings that steps can see.
 
     Every member can read a digest, and could test guesses of a password against it. A machine that passes variables
     or credentials to its jobs therefore adds its key, and shares results only with itself.
@@ -130,17 +140,26 @@ def describe_machine(settings: RunnerSettings, isolation: str, key: SigningKey) 
     text = json.dumps([visible, actions, settings.policy.network, settings.isolation.network, settings.offers_sudo])
     if added or mirrors.credentials:
         text = hmac.new(key.seed, b"coterie/reuse/1\n" + text.encode(), hashlib.sha256).hexdigest()
-    return {"platform": digest_input([_describe_platform(), isolation]), "machine settings": digest_input(text)}
+    return {
+        "release of Coterie": digest_input(_describe_release()),
+        "platform": digest_input([_describe_platform(), isolation]),
+        "machine settings": digest_input(text),
+    }
+
+
+@cache
+def _describe_release() -> tuple[str, int]:
+    """The release stands for the commits of the built-in actions, and for what is observed about a job."""
+    return version("coterie"), REUSE_VERSION
 
 
 @cache
 def _describe_platform() -> list[str]:
-    """Coterie's version stands for the commits of the built-in actions."""
     release: dict[str, str] = {}
     with suppress(OSError):
         release = platform.freedesktop_os_release()
     distribution = [release.get("ID", ""), release.get("VERSION_ID", "")] if release else [platform.node()]
-    return [platform.system(), platform.machine(), *distribution, version("coterie")]
+    return [platform.system(), platform.machine(), *distribution]
 
 
 def build_external_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:

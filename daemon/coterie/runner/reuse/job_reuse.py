@@ -63,9 +63,12 @@ class JobReuse:
         """Like `JobRunner.run`, but start nothing if an earlier result can take the job's place."""
         earlier, default = self.earlier, get_default_permissions(self.earlier.default_permissions)
         state: ReuseState = "ran" if earlier.is_enabled else "off"
-        if earlier.is_tainted() and is_privileged(workflow, request.job, default):
-            request.log.handle_line(f"##[error]{_NEWLY_PRIVILEGED}")
-            return JobOutcome("failure", _NEWLY_PRIVILEGED)
+        refusal = _NEWLY_PRIVILEGED if earlier.is_tainted() else ""
+        if earlier.reused_gate:
+            refusal = f"the job is privileged, but {earlier.reused_gate} was reused; rerun all jobs of that run"
+        if refusal and is_privileged(workflow, request.job, default):
+            request.log.handle_line(f"##[error]{refusal}")
+            return JobOutcome("failure", refusal)
         trace = self._trace = JobTrace(is_run_tainted=earlier.is_tainted)
         if has_dependencies(workflow, request.job):
             trace.inherit_taint()
