@@ -69,6 +69,10 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
             gitea.request("PATCH", "/admin/users/reader", {"login_name": "reader", "prohibit_login": True})
             assert await harness.people.fetch_permission(people["reader"], view.id) == "none"
 
+            for is_active, permission in ((False, "none"), (True, "write")):
+                gitea.request("PATCH", "/admin/users/bob", {"login_name": "bob", "active": is_active})
+                assert await harness.people.fetch_permission(people["bob"], view.id) == permission
+
             counts = []
             for is_enabled in (True, False):
                 await harness.service.add(f"{gitea.url}/acme/app", "", "", None, comment_commands=is_enabled)
@@ -92,5 +96,7 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
             gitea.request("PATCH", "/admin/users/stranger", {"login_name": "stranger", "visibility": "private"})
             robot = parse_person(api.host, gitea.request("GET", "/user", user="robot"))
             assert [await is_gitea_bot(api, person) for person in (robot, people["stranger"])] == [True, False]
+            gitea.request("PUT", f"{repo}/collaborators/bob", {"permission": "admin"})
+            assert await harness.people.fetch_permission(people[ADMIN], view.id) == "write", "it only looks inactive"
             gitea.request("PATCH", "/admin/users/bob", {"login_name": "bob", "restricted": True})
             assert not await is_gitea_bot(api, people[ADMIN])

@@ -7,7 +7,7 @@ from typing import Any, Final, Literal, NamedTuple
 import structlog
 
 from coterie.forge.api import GitHubApi
-from coterie.forge.hosts import Host
+from coterie.forge.hosts import GITHUB, Host
 from coterie.forge.responses import ApiError, ApiResponse, is_denied
 from coterie.forge.rest_source import NOT_FOUND
 from coterie_protocols.clock.people import ACCOUNT_NAME, Person, format_team_approver
@@ -49,9 +49,7 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
         if str(document["user"]["id"]) != person.id:
             return "none"
         permission = _PERMISSIONS.get(document["permission"], "none")
-    if api.host.kind == "github":
-        return permission
-    for team in await _list_unit_teams(api, full_name) if permission != "write" else ():
+    for team in await _list_unit_teams(api, full_name) if api.host.kind != "github" and permission != "write" else ():
         if team.permission != permission and await _is_in_gitea_team(api, team.path, team.name, person):
             permission = team.permission
             break
@@ -75,8 +73,12 @@ async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
 
 
 async def _is_blocked(api: GitHubApi, person: Person) -> bool:
-    """A Gitea account whose sign-in is disabled keeps its permissions. Only the site's administrators are told."""
-    return (await _fetch_profile(api, person)).get("prohibit_login") is True
+    """Return whether the token can tell that an account is disabled. Such an account keeps its permissions."""
+    profile = {} if api.host.web == GITHUB else await _fetch_profile(api, f"/users/{person.login}")
+    if profile.get("prohibit_login") is True or profile.get("suspended_at"):
+        return True
+    # Gitea and Forgejo show every other account as inactive, except to the site's administrators.
+    return profile.get("active") is False and (await _fetch_profile(api, "/user")).get("is_admin") is True
 
 
 async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
@@ -84,17 +86,18 @@ async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
 
     Their search omits bots. It also omits private profiles, and most accounts if the token's account is restricted.
     """
-    if api.host.kind == "github" or (await _fetch_profile(api, person)).get("visibility") not in ("public", "limited"):
+    profile = {} if api.host.kind == "github" else await _fetch_profile(api, f"/users/{person.login}")
+    if profile.get("visibility") not in ("public", "limited"):
         return False
     if (await api.get("/users/search", {"uid": person.id})).json_object().get("data"):
         return False
     return (await api.get("/user")).json_object().get("restricted") is False
 
 
-async def _fetch_profile(api: GitHubApi, person: Person) -> Mapping[str, Any]:
+async def _fetch_profile(api: GitHubApi, path: str) -> Mapping[str, Any]:
     """Return an empty profile if the token cannot read it."""
     try:
-        response = await _find(api, f"/users/{person.login}")
+        response = await _find(api, path)
     except ApiError as error:
         if not is_denied(error):  # the token may lack the scope `read:user`
             raise
