@@ -443,7 +443,8 @@ class EnvironmentView:
     most once. If it is null, they do so only in repositories that were added.
 
     `is_orphaned` means that `repository` was removed or recreated. `closes` lists the repositories of the same name
-    that cannot use the environment until they have rules of their own.
+    that cannot use the environment until they have rules of their own. `warnings` name the rules that members with an
+    older release would ignore.
     """
 
     name: str
@@ -456,6 +457,7 @@ class EnvironmentView:
     is_shared: bool = False
     is_orphaned: bool = False
     closes: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     schema: Literal["coterie.environment/1"] = "coterie.environment/1"
 
 

@@ -1006,6 +1006,7 @@ class EnvironmentDocument(TypedDict):
     is_shared: NotRequired[bool]
     is_orphaned: NotRequired[bool]
     closes: NotRequired[list[str]]
+    warnings: NotRequired[list[str]]
     schema: Literal["coterie.environment/1"]
 
 

@@ -7,6 +7,7 @@ from statistics import median_high, median_low
 from typing import Final, Literal
 
 from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
+from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.shared_service import SharedValueService
@@ -133,6 +134,8 @@ class HealthChecks:
                 yield CheckView("environment rules", "fail", message, sharing.advise_sharing(repository, name))
             for problem, fix in sharing.explain_closed_environments():
                 yield CheckView("environment rules", "fail", problem, fix)
+        for message in dict.fromkeys(f"{item.name}: {warning}" for item in rules for warning in item.warnings):
+            yield CheckView("older members", "warn", message, OLDER_MEMBERS_HINT)
         roles = {(member.peer, role) for member in members for role in member.roles}
         orphaned = {
             item.name

@@ -4,13 +4,14 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 from trio.testing import MockClock
 
 from coterie.cli.workflow.explain import explain_run
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
-from coterie.cluster.views import IsolationView
+from coterie.cluster.views import EnvironmentView, IsolationView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.monitoring.health_checks import HealthChecks, check_isolation
 from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fork
@@ -60,6 +61,42 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
     document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
     assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
     assert ("older members do not enforce" in fork.authority) == (version < VERSION)
+
+
+@pytest.mark.parametrize(
+    ("version", "roles", "ignored"),
+    [
+        (VERSION, {"work"}, []),
+        (FINALITY_VERSION, {"work"}, ["--prevent-self-review"]),
+        (FINALITY_VERSION, {"submit"}, []),
+        (FINALITY_VERSION - 1, {"submit"}, ["shared rules", "--protected"]),
+        (FINALITY_VERSION - 1, {"observe"}, ["--protected"]),
+        (1, {"work"}, ["--branch", "--approver", "shared rules", "--protected", "--prevent-self-review"]),
+    ],
+)
+async def test_rules_that_an_older_member_would_ignore_are_reported(
+    tmp_path: Path, version: int, roles: set[str], ignored: list[str], autojump_clock: MockClock
+) -> None:
+    team, worker = Team(tmp_path), key(WORKER).peer_id
+    team.version = VERSION
+    async with team.start(ADMIN) as admin:
+        service, rules = (
+            admin.harness.service,
+            EnvironmentView("prod", "", ("main",), (), (key(ADMIN).peer_id,), True, True),
+        )
+        for number in (WORKER, SUBMITTER):
+            admin.receive_announcement(number, ALLOW_ALL, VERSION)
+        assert (await admin.shared.set_environment(rules)).warnings == ()
+        await service.peer.set_roles(worker, frozenset(roles))
+        admin.receive_announcement(WORKER, ALLOW_ALL, version)
+        await trio.sleep(600)
+        assert not service.peer.replica.members.is_online(worker)
+        checks = HealthChecks(service, sharing=admin.shared).run_checks().checks
+        warnings = (await admin.shared.set_environment(rules)).warnings
+    assert [text.partition(" until")[0] for text in warnings] == [
+        f"peer {WORKER} would ignore {rule}" for rule in ignored
+    ]
+    assert [check.value for check in checks if check.name == "older members"] == [f"prod: {text}" for text in warnings]
 
 
 async def test_a_pull_request_that_an_older_member_started_has_the_warning(

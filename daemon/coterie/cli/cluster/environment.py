@@ -132,11 +132,11 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
         print_message(f"  its jobs require approval from {approver_names}")
     if document.get("protected"):
         print_message("  protected: its jobs start at most once, and one at a time in their concurrency group")
-        if outdated := client.status().get("to_upgrade"):
-            print_message(f"  this takes effect once these members are upgraded: {flatten_line(', '.join(outdated))}")
     elif document.get("protected") is None and not is_added(client, document["repository"]):
         print_message("  except in added repositories, a job can run twice after a machine failure")
         print_message("  to prevent that, repeat this command with --protected")
+    for warning in document.get("warnings", ()):
+        print_message(f"  warning: {flatten_line(warning)}")
     warn_about_overriding_rules(client, document)
     warn_about_unprotected_secrets(client, document)
     warn_about_closed_environments(list_environment_rules(client), document["name"])

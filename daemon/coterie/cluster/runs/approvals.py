@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.diagnosis.rule_support import describe_ignored_rules
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
@@ -34,13 +35,13 @@ class EnvironmentService:
 
     def list(self) -> tuple[EnvironmentView, ...]:
         """Return all environments that have rules."""
-        return tuple(build_environment_view(*entry) for entry in self.store.list())
+        return tuple(build_environment_view(self.replica, *entry) for entry in self.store.list())
 
     def set(self, environment: EnvironmentView) -> EnvironmentView:
         """Replace the rules of an environment. May raise UserError or DiskFailed."""
         rules = self.resolve_rules(environment)
         repository, name = self.store.set(environment.name, environment.repository, rules)
-        return build_environment_view(repository, name, rules)
+        return build_environment_view(self.replica, repository, name, rules)
 
     def remove(self, name: str, repository: str = "") -> None:
         """Delete the rules of an environment. May raise NotFound or DiskFailed."""
@@ -69,10 +70,12 @@ class EnvironmentService:
         return matches[0]
 
 
-def build_environment_view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
-    return EnvironmentView(
-        name, repository, rules.branches, rules.tags, rules.approvers, rules.protected, rules.prevent_self_review
-    )
+def build_environment_view(
+    replica: Replica, repository: str, name: str, rules: EnvironmentRules, *, is_shared: bool = False
+) -> EnvironmentView:
+    warnings = tuple(describe_ignored_rules(replica.members, rules, is_shared=is_shared))
+    settings = rules.branches, rules.tags, rules.approvers, rules.protected, rules.prevent_self_review
+    return EnvironmentView(name, repository, *settings, is_shared=is_shared, warnings=warnings)
 
 
 def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:

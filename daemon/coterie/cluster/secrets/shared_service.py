@@ -401,8 +401,9 @@ class SharedValueService:
         return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
 
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
-        view = build_environment_view(self._get_repository_name(record), record.environment, read_rules(record))
-        return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
+        scope = self._get_repository_name(record), record.environment
+        view = build_environment_view(self.peer.replica, *scope, read_rules(record), is_shared=True)
+        return replace(view, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 
 def _format_share_command(repository: str, name: str) -> str:

@@ -1,0 +1,46 @@
+"""Finds the members whose release would not enforce the rules of an environment."""
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from coterie.formats.humanize import format_names
+from coterie_protocols.clock.ops import Role
+from coterie_protocols.clock.people import name_forge_approver
+from coterie_protocols.replica.queries.members import MemberQueries
+from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, PEOPLE_VERSION
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
+
+OLDER_MEMBERS_HINT: Final = "upgrade those members, or remove them with `coterie peer remove`"
+_VERSIONS: Final = {"0.2.0": HORIZON_PARTS_VERSION, "0.3.0": FINALITY_VERSION, "0.4.0": PEOPLE_VERSION}
+_RUNNERS: Final[tuple[Role, ...]] = ("work", "admin")
+"""The roles that approve and run jobs. An admin can give itself any role."""
+
+
+class _Rule(NamedTuple):
+    """A kind of rule, the first release that enforces it, and the roles with which an older member can break it."""
+
+    name: str
+    is_used: Callable[[EnvironmentRules, bool], object]
+    release: str
+    roles: tuple[Role, ...] = _RUNNERS
+
+
+_RULES: Final = (
+    _Rule("--branch", lambda rules, _: rules.branches, "0.2.0"),
+    _Rule("--tag", lambda rules, _: rules.tags, "0.2.0"),
+    _Rule("--approver", lambda rules, _: rules.approvers, "0.2.0"),
+    _Rule("shared rules", lambda _, is_shared: is_shared, "0.3.0", (*_RUNNERS, "submit")),
+    # Any older member keeps new runs on the rules that protect no job.
+    _Rule("--protected", lambda rules, _: rules.protected, "0.3.0", (*_RUNNERS, "submit", "observe")),
+    _Rule("users and teams as approvers", lambda rules, _: any(map(name_forge_approver, rules.approvers)), "0.4.0"),
+    _Rule("--prevent-self-review", lambda rules, _: rules.prevent_self_review, "0.4.0"),
+)
+
+
+def describe_ignored_rules(members: MemberQueries, rules: EnvironmentRules, *, is_shared: bool) -> Iterator[str]:
+    """Yield a warning for each rule that a member would ignore, even if that member is offline now."""
+    for rule in (rule for rule in _RULES if rule.is_used(rules, is_shared)):
+        older = set(members.find_older_than(_VERSIONS[rule.release])).intersection(members.find_with_role(*rule.roles))
+        if older:
+            names = format_names(sorted(map(members.get_name, older)))
+            yield f"{names} would ignore {rule.name} until upgraded to {rule.release} or later"
