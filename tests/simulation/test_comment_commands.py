@@ -149,7 +149,25 @@ async def _cut_off_the_poller(world: CommentWorld, patch: pytest.MonkeyPatch) ->
     assert len(world.list_reruns(leader)) == 2
 
 
-SCENES: Final = (_poll_concurrently, _pause_before_acting, _return_with_old_state, _cut_off_the_poller)
+async def _flood_and_fail_over(world: CommentWorld, patch: pytest.MonkeyPatch) -> None:
+    """A stranger's backlog would take ten polls, also for the poller that takes over."""
+    leader, other = world.find_leader(), world.swarm.machines["b"]
+    for _ in range(10 * comment_commands.COMMANDS_PER_POLL_MAX):
+        world.forge.comment(1, "/coterie cancel", other.wall_ms(), {"id": 66, "login": "eve"})
+    world.swarm.start(leader.pause, Pause(leader.name, 0, 120, disconnects=True))
+    world.comment()
+    await world.wait_until(lambda: {"content": "+1"} in world.forge.responses)
+    assert len(world.forge.responses) <= comment_commands.COMMANDS_PER_POLL_MAX
+    await world.wait_until(lambda: not leader.is_paused)
+
+
+SCENES: Final = (
+    _flood_and_fail_over,
+    _poll_concurrently,
+    _pause_before_acting,
+    _return_with_old_state,
+    _cut_off_the_poller,
+)
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 4))])

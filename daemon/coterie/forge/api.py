@@ -122,17 +122,19 @@ class GitHubApi:
         etag_cache.put(key, response)
         return response
 
-    async def iter_pages(self, path: str, params: Mapping[str, str | int] | None = None) -> AsyncGenerator[ApiResponse]:
+    async def iter_pages(
+        self, path: str, params: Mapping[str, str | int] | None = None, *, is_capped: bool = True
+    ) -> AsyncGenerator[ApiResponse]:
         """Yield every page of a paginated list by following the `next` links, or else by number.
 
-        Raise ApiError if the caller reads beyond COUNTED_PAGES_MAX, so that it never takes a part for the whole list.
+        If `is_capped`, raise ApiError beyond COUNTED_PAGES_MAX, so that a part is never taken for the whole list.
         """
         size = {"per_page" if self.host.kind == "github" else "limit": PAGE_ITEMS[self.host.kind]}
         response = await self.get(path, {**size, **(params or {})})
         yield response
         if self.host.kind != "github" and not response.find_link("next"):
             for number in range(2, response.count_pages() + 1):  # some of Gitea's lists have only a total count
-                if number > COUNTED_PAGES_MAX:
+                if is_capped and number > COUNTED_PAGES_MAX:
                     raise ApiError(
                         f"cannot read all of {path}: the list has more than {COUNTED_PAGES_MAX} pages",
                         "check that no proxy removes the forge's Link header, or delete items that are obsolete",

@@ -143,11 +143,11 @@ class ModelForge:
         self.history.setdefault(f"pull/{number}", []).append(Change(self._now(), head if is_open else ""))
         self._announce({"number": number})
 
-    def comment(self, number: int, body: str, wall_ms: int) -> None:
-        """Write a comment as Bob, who has write access."""
+    def comment(self, number: int, body: str, wall_ms: int, user: Document = BOB) -> None:
+        """Write a comment, by default as Bob, who has write access."""
         pull, at = self.newest.pulls[number], format_rfc3339(wall_ms // 1000 * 1000)
         id_ = 1 + sum(len(other.comments) for other in self.newest.pulls.values())
-        comment = {"id": id_, "body": body, "user": BOB, "issue_url": f"/{number}", "created_at": at, "updated_at": at}
+        comment = {"id": id_, "body": body, "user": user, "issue_url": f"/{number}", "created_at": at, "updated_at": at}
         pulls = {**self.newest.pulls, number: replace(pull, comments=(*pull.comments, comment))}
         self._revisions.append(replace(self.newest, at_s=self._now(), pulls=pulls))
 

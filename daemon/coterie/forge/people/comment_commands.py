@@ -5,6 +5,7 @@ that transition and await it, so the voters let only one poller's reruns count. 
 Repeating them is harmless, because they apply only to runs that are older than the comment, or to the commit it names.
 """
 
+from collections import Counter
 from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -16,14 +17,15 @@ from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import NothingToRerun
 from coterie.forge.api import GitHubApi
 from coterie.forge.people.actions import PersonActions
-from coterie.forge.people.comments import CommandComment, list_commands, react, reply
+from coterie.forge.people.comments import CommandComment, CommentReader, react, reply
 from coterie.forge.people.permissions import ADMINISTRATOR_HINT, fetch_permission, is_gitea_bot
+from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request
 from coterie.forge.repositories.pull_request_events import is_from_fork, parse_commit_id
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.forge.repositories.repository_sync import format_with_hint
-from coterie.forge.responses import ApiError, is_denied
+from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
 from coterie.peer.fork_requests import find_request_key, get_decision
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
@@ -36,6 +38,8 @@ from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 
 COMMANDS_PER_POLL_MAX: Final = 10
+FLOOD_RESERVED_WRITES: Final = 3 * RESERVED_WRITES
+"""The writes that responses to an author with more than one poll's commands in an hour leave for everything else."""
 RETRY_MS_MAX: Final = 120_000
 """The age up to which a command is tried again, for example because its commit is not recorded yet."""
 
@@ -50,11 +54,12 @@ class _Refused(UserError):
 class _Memory:
     """What the pull requests looked like, since when, and the problem that reading their comments then had."""
 
-    fingerprint: object
-    since: float
+    fingerprint: object = None
+    since: float = 0.0
     is_settled: bool = False
     problem: str = ""
     on_issues: set[int] = field(default_factory=set[int])
+    reader: CommentReader = field(default_factory=CommentReader)
 
 
 @dataclass(slots=True)
@@ -71,15 +76,15 @@ class CommentCommands:
         if api.token is None or not self.people.peer.replica.transitions.is_enabled:
             return "comment commands need a token, and 0.4.0 or later on every member"
         activity = {number: (pull.get("updated_at"), pull.get("comments")) for number, pull in pulls.items() if pull}
-        memory, fingerprint = self._memories.get(repository.id), (activity, api.token.digest)
-        if memory is None or memory.fingerprint != fingerprint:
-            memory = self._memories[repository.id] = _Memory(fingerprint, recorder.read_at)
+        memory, fingerprint = self._memories.setdefault(repository.id, _Memory()), (activity, api.token.digest)
+        if memory.fingerprint != fingerprint:
+            memory.fingerprint, memory.since, memory.is_settled = fingerprint, recorder.read_at, False
         if memory.is_settled:
             return memory.problem
         try:
-            is_done, memory.problem = await self._execute_new(repository, api, memory, activity), ""
+            is_done = await self._execute_new(repository, api, memory, activity)
         except ApiError as error:
-            is_done, memory.problem = is_denied(error), f"cannot read comment commands: {format_with_hint(error)}"
+            is_done, memory.problem = is_denied(error), _format_problem(error)
         # Another comment in the same second changes nothing in the list, and a replica may not have shown it yet.
         memory.is_settled = is_done and recorder.read_at > memory.since + self.people.repositories.sync.lag_s
         recorder.is_incomplete |= not is_done
@@ -89,18 +94,47 @@ class CommentCommands:
         self, repository: Repository, api: GitHubApi, memory: _Memory, listed: Container[int]
     ) -> bool:
         """Return whether every command has been handled. `listed` are numbers that belong to pull requests."""
-        comments = await list_commands(api, repository.full_name, self.people.peer, int(repository.comment_commands))
+        since_ms = int(repository.comment_commands)
+        comments = await memory.reader.list_commands(api, repository.full_name, self.people.peer, since_ms)
+        memory.on_issues &= {comment.id for comment in comments}
+        totals = Counter(comment.person.id for comment in comments)
         executions = (_Execution(self.people, repository, api, comment) for comment in comments)
-        new = [item for item in executions if item.comment.id not in memory.on_issues and not item.is_recorded()]
-        is_done = len(new) <= COMMANDS_PER_POLL_MAX
-        for execution in new[:COMMANDS_PER_POLL_MAX]:
-            if pull := await fetch_pull_request(api, repository.full_name, execution.comment.number):
-                is_done &= await execution.run(pull)
-            elif execution.comment.number in listed:  # the 404 is a fault of the forge or of a proxy
-                is_done = False
-            else:
-                memory.on_issues.add(execution.comment.id)
-        return is_done
+        new = [
+            item.comment for item in executions if item.comment.id not in memory.on_issues and not item.is_recorded()
+        ]
+        is_done, errors = len(new) <= COMMANDS_PER_POLL_MAX, dict[str, ApiError]()
+        for comment in _take_turns(new, totals):
+            if comment.person.id in errors:  # each person's commands act in order
+                continue
+            reserve = FLOOD_RESERVED_WRITES if totals[comment.person.id] > COMMANDS_PER_POLL_MAX else RESERVED_WRITES
+            execution = _Execution(self.people, repository, api, replace(comment, reserved_writes=reserve))
+            try:
+                if pull := await fetch_pull_request(api, repository.full_name, comment.number):
+                    is_done &= await execution.run(pull)
+                elif comment.number in listed:  # the 404 is a fault of the forge or of a proxy
+                    is_done = False
+                else:
+                    memory.on_issues.add(comment.id)
+            except (RateLimited, ForgeUnreachable):
+                raise
+            except ApiError as error:  # it may concern only this author or pull request
+                errors[comment.person.id] = error
+        memory.problem = next(map(_format_problem, errors.values()), "")
+        return is_done and all(map(is_denied, errors.values()))
+
+
+def _take_turns(comments: Sequence[CommandComment], totals: Mapping[str, int]) -> list[CommandComment]:
+    """Return the commands for one poll, oldest first. Authors take turns, and those with the lowest `totals` begin."""
+    turns, queue = Counter[str](), list[tuple[int, int, int]]()
+    for comment in comments:
+        turns[comment.person.id] += 1
+        queue.append((turns[comment.person.id], totals[comment.person.id], comment.id))
+    chosen = {id_ for _, _, id_ in sorted(queue)[:COMMANDS_PER_POLL_MAX]}
+    return [comment for comment in comments if comment.id in chosen]
+
+
+def _format_problem(error: ApiError) -> str:
+    return f"cannot read comment commands: {format_with_hint(error)}"
 
 
 @dataclass(frozen=True, slots=True)
