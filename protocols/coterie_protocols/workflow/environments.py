@@ -68,7 +68,7 @@ def accepts_approval(approvers: Collection[PeerId], task: StartTask, submission:
 def is_self_review(
     approver: PeerId | Person | None, initiators: Collection[PeerId | Person], submission: Submission
 ) -> bool:
-    """Return whether an approver started a run, or may have because the forge did not say who pushed."""
+    """Return whether an approver started a run, or may have because the forge did not say who caused its event."""
     if isinstance(approver, Person):
         git = submission.git
         is_actor = approver.id == git.actor_id or approver.login.lower() == git.actor.lower()

@@ -238,6 +238,9 @@ class RunMetadata(_StringMap):
     def with_upstream_people(self, people: Iterable[str]) -> Self:
         return self._replace(_PEOPLE_KEY, " ".join(sorted(set(people))) or None)
 
+    def with_actor(self, login: str, id_: str) -> Self:
+        return self._replace("actor", login or None)._replace("actor_id", id_ or None)
+
     def with_requester(self, member: str) -> Self:
         return self._replace("requester", member or None)
 

@@ -10,7 +10,7 @@ from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest, TriggerRequest
 from coterie.cluster.triggers.launcher import WorkflowLauncher, read_registration
 from coterie_protocols.clock.ops import RunId, Submit
-from coterie_protocols.clock.people import Person
+from coterie_protocols.clock.people import UNKNOWN_USER, Person
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.task_facts import list_requesters
@@ -113,6 +113,24 @@ async def test_a_workflow_run_counts_as_a_job_of_the_member_that_reran_its_cause
     async with team.start(ADMIN) as admin:
         await register(admin, shared=True)
         assert [list_requesters(follow(admin, run)) for run in (pushed, rerun)] == [(), (key(WORKER).peer_id,)]
+
+
+@pytest.mark.parametrize(
+    ("upstream", "expected"),
+    [
+        (RunMetadata(actor="ada", actor_id="1"), ("ada", "1")),
+        (RunMetadata(actor="Ada L."), (UNKNOWN_USER, "")),
+        (RunMetadata(actor="desk", requester=key(ADMIN).peer_id), ("desk", "")),
+    ],
+)
+async def test_a_workflow_run_inherits_an_account_but_never_an_authors_name(
+    team: Team, upstream: RunMetadata, expected: tuple[str, str], autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit(replace(BUILD, git=BUILD.git | upstream), FETCHED)
+        await register(admin, shared=True)
+        git = decode_submission_untrusted(admin.harness.blobs.read_bytes(follow(admin, run).plan)).git
+    assert (git.actor, git.actor_id) == expected
 
 
 @pytest.mark.parametrize("second", [None, Person("git.example.org", "2", "bob")])

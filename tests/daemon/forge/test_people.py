@@ -15,17 +15,27 @@ from coterie.cli.render.run_list import describe_row
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.links import RunLinks
+from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.views import EnvironmentView, RunView
 from coterie.dashboard.web.routes import Backend
 from coterie.dashboard.web.sessions import PersonSessions
+from coterie.forge.api import GitHubApi
+from coterie.forge.people import comment_commands
 from coterie.forge.people.command_syntax import parse_command
+from coterie.forge.people.comment_commands import COMMANDS_PER_POLL_MAX, FLOOD_RESERVED_WRITES
 from coterie.forge.people.comments import AGE_MS_MAX
+from coterie.forge.responses import ApiError
 from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
+from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.sync.messages import VERSION
+from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.environments import is_self_review
+from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.forge.test_added_on_github import CI, open_pull_request, push, wait_until
 from support.fake_forge.forge import FakeForge
@@ -161,6 +171,63 @@ async def test_the_refusal_for_an_unknown_pusher_names_the_ways_out(world: World
     await node.wait_for_status(run, "success")
 
 
+def list_reviewers(world: World, plan: Submission) -> list[str]:
+    return [login for login in ("ada", "bob", "cleo") if not is_self_review(world.get_person(login), (), plan)]
+
+
+async def test_a_schedules_actor_is_the_pusher_even_after_the_forge_has_forgotten(world: World) -> None:
+    harness, nightly = world.harness, {f"{WORKFLOWS_DIR}/nightly.yml": f"on: {{schedule: [cron: '0 3 * * *']}}\n{JOBS}"}
+
+    async def start_schedule() -> Submission:
+        await harness.poll()
+        [item] = (item for item in harness.replica.coterie.registrations.values() if item.op.schedules)
+        start = StartWorkflow(
+            item.op, item.header.author, TriggerKey(item.op.name, "3"), "schedule", "0 3 * * *", "", None
+        )
+        op = WorkflowLauncher(harness.node.blobs, harness.node.peer_harness.key).prepare(start, harness.replica)
+        return decode_submission_untrusted(harness.node.blobs.read_bytes(op.plan))
+
+    world.github.state.push("acme/app", nightly, pusher="bob")
+    plan = await start_schedule()
+    assert (plan.git.actor, plan.git.actor_id, list_reviewers(world, plan)) == ("bob", "2", ["ada", "cleo"])
+    world.repo.pushers.clear()
+    harness.restart()
+    assert (await start_schedule()).git.actor == "bob"
+    world.github.state.push("acme/app", {"a": "2"}, pusher=UNKNOWN_USER)
+    assert list_reviewers(world, await start_schedule()) == []
+
+
+async def test_an_author_is_the_actor_only_of_opening_a_pull_request_or_creating_a_release(world: World) -> None:
+    types = "opened, labeled, edited, closed, reopened, synchronize"
+    text = f"on: {{pull_request: {{types: [{types}]}}, release: {{types: [published, edited]}}}}\n{JOBS}"
+    world.github.state.push("acme/app", {CI: text, DEPLOY: f"on: workflow_dispatch\n{JOBS}"})
+    pull = open_pull_request(world.github, {"b": "1"})
+    author = world.github.description.fill_required("simple-user", {"login": "bob"})
+    direct, draft = ({"id": id_, "tag_name": f"v{id_}", "author": author, "draft": id_ == 2} for id_ in (1, 2))
+    for release in (direct, draft):
+        push(world.github, f"refs/tags/{release['tag_name']}", {"b": "1"})
+        world.repo.releases.append(release)
+    await world.harness.poll()
+    direct["name"], draft["draft"] = "renamed", False
+    moved = {**pull["head"], "sha": push(world.github, "refs/pull/1/head", {"b": "2"})}  # its branch is not visible
+    for change in ({"title": "new", "head": moved}, {"state": "closed"}, {"state": "open"}):
+        pull.update(change)
+        await world.harness.poll()
+    reviewers = [
+        (plan.event, plan.payload["action"], list_reviewers(world, plan)) for plan in world.harness.list_plans()
+    ]
+    assert sorted(reviewers) == [
+        ("pull_request", "closed", []),
+        ("pull_request", "edited", []),
+        ("pull_request", "opened", ["bob", "cleo"]),
+        ("pull_request", "reopened", []),
+        ("pull_request", "synchronize", []),
+        ("release", "edited", []),
+        ("release", "published", []),
+        ("release", "published", ["ada", "cleo"]),
+    ]
+
+
 async def test_only_writers_rerun_cancel_and_dispatch(world: World) -> None:
     people, service, bob = world.harness.people, world.harness.node.service, world.get_person("bob")
     await world.push_deployment("@bob")
@@ -210,6 +277,56 @@ async def test_comments_cancel_and_rerun_once(world: World) -> None:
     first, other, rerun = world.list_runs()
     assert (first.cancelled_by_person.login, other.status) == ("bob", "queued")
     assert (rerun.rerun_of, rerun.person.login, rerun.status) == (first.run, "bob", "queued")
+
+
+@pytest.mark.parametrize(("login", "number"), [("reader", 9), ("reader", 1), ("cleo", 1)])
+async def test_a_flood_of_commands_does_not_delay_another_persons(world: World, login: str, number: int) -> None:
+    open_pull_request(world.github, {"b": "1"})
+    await world.harness.poll()
+    for _ in range(3 * COMMANDS_PER_POLL_MAX):
+        add_comment(world.github, world.repo, number, login, "/coterie retry")
+    command = add_comment(world.github, world.repo, 1, "bob", "/coterie cancel")
+    await world.harness.poll()
+    assert command["reactions"] == ["+1"]
+
+
+async def test_a_flood_leaves_writes_for_the_responses_to_others(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    open_pull_request(world.github, {"b": "1"})
+    await world.harness.poll()
+    monkeypatch.setattr(GitHubApi, "writes_left", FLOOD_RESERVED_WRITES)
+    for _ in range(COMMANDS_PER_POLL_MAX + 1):
+        add_comment(world.github, world.repo, 1, "reader", "/coterie cancel")
+    assert await world.comment("/coterie cancel") == "+1"
+    assert sum(len(item["reactions"]) for item in world.repo.issue_comments) == 1
+
+
+async def test_a_failing_command_does_not_block_another_persons(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    fetch = comment_commands.fetch_pull_request
+
+    async def fail_for_the_second(api: GitHubApi, name: str, number: int):
+        if number == 2:
+            raise ApiError("the diff is too large")
+        return await fetch(api, name, number)
+
+    monkeypatch.setattr(comment_commands, "fetch_pull_request", fail_for_the_second)
+    open_pull_request(world.github, {"b": "1"})
+    await world.harness.poll()
+    add_comment(world.github, world.repo, 2, "reader", "/coterie cancel")
+    assert await world.comment("/coterie cancel") == "+1"
+    assert "too large" in str(world.harness.service.list_repositories()[0].problems)
+
+
+async def test_a_flood_of_comments_is_read_once_and_its_commands_are_remembered(world: World) -> None:
+    open_pull_request(world.github, {"b": "1"})
+    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "1"})
+    bodies = ["/coterie cancel"] * (COMMANDS_PER_POLL_MAX + 2) + ["hello"] * 200
+    comments = [add_comment(world.github, world.repo, 1, "reader", body, age_s=600) for body in bodies]
+    await world.harness.poll()
+    world.github.requests.clear()
+    comments[COMMANDS_PER_POLL_MAX]["updated_at"] = "2099-01-01T00:00:00Z"
+    assert await world.comment("/coterie cancel") == "+1"
+    assert sum("/issues/comments?" in request.target for request in world.github.requests) == 1
+    assert [item["reactions"] for item in comments[COMMANDS_PER_POLL_MAX:][:2]] == [[], ["-1"]]
 
 
 async def test_a_comment_reruns_the_failed_jobs_or_all_if_none_failed(world: World) -> None:

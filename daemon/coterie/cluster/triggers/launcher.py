@@ -17,7 +17,7 @@ from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get_repository_identity
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
-from coterie_protocols.clock.people import Person
+from coterie_protocols.clock.people import UNKNOWN_USER, Person
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater
@@ -32,7 +32,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_repository_payload
-from coterie_protocols.workflow.trigger_filters import decide, get_string_at
+from coterie_protocols.workflow.trigger_filters import decide
 
 SCHEDULE: Final = "schedule"
 
@@ -64,8 +64,8 @@ class WorkflowLauncher:
         if not decision.starts:
             log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
-        actor = get_string_at(payload, "workflow_run", "actor", "login")
-        git = listener.git | RunMetadata(actor=actor) if actor else listener.git
+        cause = listener.git if start.event == SCHEDULE or start.plan is None else self._read_plan(start.plan).git
+        git = _inherit_actor(listener.git, cause)
         upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
         repositories = replica.coterie.repositories
         git = git.with_requester(" ".join(list_causers(upstream, replica)) if upstream else "")
@@ -117,6 +117,17 @@ class WorkflowLauncher:
         if identity and submission.git.repository == listener.git.repository:
             event["repository"] = build_repository_payload(listener.git) | identity
         return event
+
+
+def _inherit_actor(git: RunMetadata, cause: RunMetadata) -> RunMetadata:
+    """Return a workflow's metadata with the actor of its cause: its registration, or the run that it follows.
+
+    On a forge, a polled actor without an ID is no account. A watched clone or an older poller names a commit's author.
+    """
+    is_polled = cause.provenance is not None and cause.provenance.is_fetched and not cause.requester
+    actor = cause.actor or git.actor
+    is_unverified = is_polled and actor and not cause.actor_id and git.host_type not in ("", "git", "directory")
+    return git.with_actor(UNKNOWN_USER if is_unverified else actor, cause.actor_id)
 
 
 def _leave_to_pollers(git: RunMetadata, replica: Replica) -> None:

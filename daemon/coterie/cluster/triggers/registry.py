@@ -141,6 +141,15 @@ class WorkflowRegistry:
         listener = self._read_stored_listener(registrations[name]) if name in registrations else None
         return qualified if listener and are_unrelated(git, listener.git) else name
 
+    def read_polled_metadata(self, name: str) -> RunMetadata:
+        """Return the metadata with which a poller registered a workflow. It is empty unless this machine stores it."""
+        coterie = self._peer.replica.coterie
+        registration = coterie.registrations.get(name)
+        if registration is None or not coterie.repositories.is_poller(registration.header.author):
+            return RunMetadata()
+        listener = self._read_stored_listener(registration)
+        return listener.git if listener and listener.git.is_packed_by_poller else RunMetadata()
+
     def list_files(self) -> list[RegisteredFile]:
         """Return the workflows that were registered by hand from a repository, as far as this machine stores them."""
         coterie = self._peer.replica.coterie

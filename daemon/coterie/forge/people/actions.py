@@ -23,14 +23,16 @@ from coterie_protocols.workflow.environments import has_unknown_actor, is_self_r
 _Gates = Sequence[tuple[TaskSpec, Gate]]
 
 
-class _UnknownPusher(NotAllowed):
+class _UnknownActor(NotAllowed):
     """No person can approve these gates, because any of them may have started the run."""
 
     def __init__(self, run: Run, gates: _Gates) -> None:
-        hint = "dispatch the workflow instead; with a webhook, the pushers of later runs are known"
+        hint = "dispatch the workflow instead; with a webhook, later pushers are known"
         if not all(name_forge_approver(entry) for _, gate in gates for entry in gate.approvers):
             hint = f"run `{format_run_command('approve', run)}` on a member that is an approver, or {hint}"
-        super().__init__(f"the forge did not say who pushed, and {SELF_REVIEW_DENIED}", hint)
+        super().__init__(
+            f"the forge did not say who pushed or otherwise caused this run, and {SELF_REVIEW_DENIED}", hint
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +101,7 @@ class PersonActions:
             return {}
         try:
             approvable = await self._exclude_self_review(person, run, gates)
-        except _UnknownPusher:  # an attempt to approve names the way out
+        except _UnknownActor:  # an attempt to approve names the way out
             approvable = gates
         except NotAllowed:
             approvable = []
@@ -196,7 +198,7 @@ class PersonActions:
             if is_self_review(person, self.peer.replica.runs.list_all_initiators(run), plan):
                 allowed = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
                 if not allowed and has_unknown_actor(plan):
-                    raise _UnknownPusher(run, gates)
+                    raise _UnknownActor(run, gates)
                 if not allowed:
                     raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")
                 return allowed

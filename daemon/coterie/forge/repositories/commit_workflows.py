@@ -3,7 +3,7 @@
 import errno
 import secrets
 from collections import Counter
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -20,12 +20,12 @@ from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.check_names import read_workflow_name
 from coterie.forge.repositories.commit_files import list_workflow_files, pack_commit, read_workflow_files
-from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.events import RepositoryEvent, get_account_id
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.host_outages import RETRY_S_MAX, HostOutages
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
-from coterie.forge.repositories.payloads import complete_event
+from coterie.forge.repositories.payloads import complete_event, describe_sender
 from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
@@ -37,6 +37,7 @@ from coterie.system.disk import DiskFailed, explain_os_error
 from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.clock.ops import Submit, TriggerKey
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
@@ -66,6 +67,8 @@ UNAPPROVED_S_MAX: Final = 20.0
 """How long the workflows of a fork are examined for one event before anyone has approved them."""
 UNAPPROVED_BYTES_MAX: Final = 128 * 1024
 """The total size up to which the workflows that a fork has changed are read at all before that."""
+
+PusherLookup = Callable[[], Awaitable[Json]]
 
 log = structlog.get_logger(__name__)
 
@@ -277,9 +280,10 @@ class CommitWorkflows:
                     return True
         return False
 
-    async def register(self, commit: str) -> tuple[set[str], dict[str, str]]:
+    async def register(self, commit: str, find_pusher: PusherLookup | None = None) -> tuple[set[str], dict[str, str]]:
         """Register the workflows in the default branch's head `commit`, and unregister those that it no longer has.
 
+        On a forge, `find_pusher` returns the account that pushed `commit`, which is the actor of its schedules.
         Return the registered names, and the errors by path. Raise ApiError if the forge fails, and one of
         TRANSIENT_ERRORS on another temporary failure.
         """
@@ -297,9 +301,12 @@ class CommitWorkflows:
             if text is None or isinstance(triggers, UserError) or {item.event for item in triggers} <= COMMIT_EVENTS:
                 continue
             if not names:  # the runs of schedules and of `workflow_run` do not ask the forge for the owner's ID
-                owner_id = _get_id((await self.subscription.describe()).get("owner"))
+                owner_id = get_account_id((await self.subscription.describe()).get("owner"))
             names.add(name)
-            request = self.build_request(path, {**files, path: text}, event)
+            cause = event
+            if find_pusher is not None and any(trigger.schedules for trigger in triggers):
+                cause = await self._attribute_schedule(name, event, find_pusher)
+            request = self.build_request(path, {**files, path: text}, cause)
             try:
                 with _contain_planning_errors(path), self._retry_during_outage():
                     await registry.ensure_registered(
@@ -318,6 +325,18 @@ class CommitWorkflows:
                 errors[path] = error.message.partition("\n")[0]
         await registry.unregister_stale(build_name_prefix(self.repository), names, shared=is_shared)
         return names, errors
+
+    async def _attribute_schedule(
+        self, name: str, event: RepositoryEvent, find_pusher: PusherLookup
+    ) -> RepositoryEvent:
+        """Keep the pusher that a poller has registered for the same commit. The forge's log soon forgets a push."""
+        assert self.subscription.api is not None, "only a forge knows who pushed"
+        known = self.starter.registry.read_polled_metadata(name)
+        if known.sha == event.commit and known.actor_id and known.actor != UNKNOWN_USER:
+            return replace(event, actor=known.actor, actor_id=known.actor_id)
+        event = event.caused_by(await find_pusher())
+        profile = await describe_sender(self.subscription.api, event)
+        return replace(event, actor_id=get_account_id(profile) or event.actor_id)
 
     async def _find_valid_version(self, path: str, commit: str) -> str | None:
         """Return a workflow's text or, if it is invalid but registered, its last valid version.
@@ -368,8 +387,8 @@ class CommitWorkflows:
             repository_id=repository.host_id if api else "",
             head_ref=get_string_at(event.payload, "pull_request", "head", "ref"),
             base_ref=get_string_at(event.payload, "pull_request", "base", "ref"),
-            actor_id=_get_id(event.payload.get("sender")),
-            repository_owner_id=_get_id(described.get("owner") if isinstance(described, dict) else None),
+            actor_id=get_account_id(event.payload.get("sender")) or event.actor_id,
+            repository_owner_id=get_account_id(described.get("owner") if isinstance(described, dict) else None),
             former_names=repository.former_names,
             requester=event.requester,
             title=event.title,
@@ -418,10 +437,6 @@ def _is_started(path: str, text: str, event: RepositoryEvent) -> bool:
     if not decision.starts and any(trigger.event == event.name for trigger in triggers):
         log.info("workflow filtered out", workflow=path, ref=event.ref, reason=decision.reason)
     return decision.starts
-
-
-def _get_id(account: Json) -> str:
-    return str(account.get("id") or "") if isinstance(account, dict) else ""
 
 
 @lru_cache(maxsize=PARSED_MAX)

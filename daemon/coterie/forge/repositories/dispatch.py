@@ -182,6 +182,7 @@ class Dispatcher:
             raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
         actor = person.login if person else self.sync.replica.members.get_name(member)
         event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=member)
+        event = replace(event, actor_id=person.id) if person else event
         op = await workflows.build_run(request.path, await complete_event(subscription, git, event))
         op = replace(op, person=person)
         await self.sync.wait_for_confirmation(subscription.repository, ref, refs[ref])

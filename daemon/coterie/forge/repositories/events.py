@@ -5,15 +5,17 @@ Source: docs.github.com, "Events that trigger workflows".
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.names import shorten_name
 from coterie.forge.repositories.pushes import BRANCH, Push, read_commit
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.static_contexts import parse_ref_metadata
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 _MERGE_QUEUE_BRANCH: Final = re.compile(rf"refs/heads/gh-readonly-queue/(?P<base>.+)/pr-\d+-(?P<base_sha>{COMMIT_ID})")
 
@@ -39,6 +41,16 @@ class RepositoryEvent:
     inputs: Mapping[str, str] = field(default_factory=dict[str, str])
     requester: str = ""
     title: str = ""
+    actor_id: str = ""
+
+    def caused_by(self, account: Json) -> "RepositoryEvent":
+        """Return the event with a forge's account as its actor, or with UNKNOWN_USER if the forge named none."""
+        login = get_string_at({"account": account}, "account", "login")
+        return replace(self, actor=login or UNKNOWN_USER, actor_id=get_account_id(account))
+
+
+def get_account_id(account: Json) -> str:
+    return str(account.get("id") or "") if isinstance(account, dict) else ""
 
 
 async def build_push_events(

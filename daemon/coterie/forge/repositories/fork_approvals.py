@@ -64,6 +64,8 @@ async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, hea
     details: dict[str, Json] = {key: get_string_at(event.payload, "pull_request", key) for key in ("title", "html_url")}
     payload: dict[str, Json] = {"number": number, "pull_request": {**details, "head": {"sha": head}}}
     event = replace(event, name="pull_request", ref=f"refs/pull/{number}/merge", is_fork=False)
+    author = get_string_at(event.payload, "pull_request", "user", "login")  # who asks, whoever has pushed
+    event = event.caused_by({"login": author})
     text = build_approval_workflow(workflows.repository.id, number, head)
     request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: text}, event)
     request = replace(request, payload={"repository": request.payload["repository"], **payload})

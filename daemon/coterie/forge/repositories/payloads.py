@@ -47,7 +47,7 @@ async def complete_event(subscription: Subscription, git: GitRepository, event: 
         if owner.get("type") == "Organization":
             payload["organization"] = owner
     if event.actor and not event.requester and event.name not in ("", "workflow_dispatch"):  # those are not accounts
-        payload["sender"] = await _describe_sender(subscription.api, event)
+        payload["sender"] = await describe_sender(subscription.api, event)
     if event.name == "push":
         payload |= _link_push(payload, url)
     if isinstance(pull_request := payload.get("pull_request"), dict):
@@ -55,7 +55,8 @@ async def complete_event(subscription: Subscription, git: GitRepository, event: 
     return replace(event, payload=payload)
 
 
-async def _describe_sender(api: GitHubApi, event: RepositoryEvent) -> dict[str, Json]:
+async def describe_sender(api: GitHubApi, event: RepositoryEvent) -> dict[str, Json]:
+    """Return the public profile of an event's actor, as far as the token can read it. May raise ApiError."""
     account: Document = {}
     try:
         account = (await api.get(f"/users/{quote(event.actor, safe='')}")).json_object()

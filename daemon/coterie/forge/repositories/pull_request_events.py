@@ -38,7 +38,7 @@ class PullRequestEvents:
                 return [], True
             commit = merge or head
         document = _normalize(pull_request, commit, base)
-        actor = get_string_at(document, "merged_by", "login") or get_string_at(document, "user", "login")
+        causers = {"opened": document.get("user"), "closed": document.get("merged_by")}  # it names no others
         changed = await list_changed_paths(git, base, head)
         message = get_string_at(await read_commit(git, head), "message")
         is_skipped = pull_request["state"] == "open" and find_skip_marker(message)
@@ -47,7 +47,8 @@ class PullRequestEvents:
         for action, detail, extra in activities:
             payload: dict[str, Json] = {"action": action, "number": number, "pull_request": document, **extra}
             subject = f"{number}/{action}/{head}/{detail}".rstrip("/")
-            event = RepositoryEvent("pull_request", subject, ref, commit, actor, payload, changed, number, is_fork)
+            event = RepositoryEvent("pull_request", subject, ref, commit, "", payload, changed, number, is_fork)
+            event = event.caused_by(causers.get(action))
             events += [] if is_skipped else [event]
             if default is not None and subscription.allows(subscription.default_ref):
                 events.append(

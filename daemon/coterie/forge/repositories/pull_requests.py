@@ -5,7 +5,7 @@ The cursor NEWEST_KEY is the highest number seen so far. Each open pull request 
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from math import inf
 from typing import Final
@@ -34,6 +34,7 @@ from coterie.forge.repositories.pushes import BRANCH, Refs
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.results import PULL_REQUEST_CLOSED
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 NEWEST_KEY: Final = "pulls"
 _CLOSED_FORK: Final = "from a fork is closed; to run the workflows for `closed` on"
@@ -164,13 +165,21 @@ class PullRequestSync:
         elif is_fork and pull_request["state"] != "open":
             await self._withdraw_request(number, head)
         for index, event in enumerate(events):
-            if not is_fork and event.payload["action"] == "synchronize" and branch in self.refs:
-                events[index] = replace(event, actor=await self.pushers.find(branch, old["head"], head))
+            if event.payload["action"] == "synchronize" and (finder := self._get_head_finder(pull_request, branch)):
+                seen_at = -inf if is_fork else inf  # a fork's push is older than its approval
+                events[index] = event.caused_by(await finder.find_account(branch, old["head"], head, seen_at))
         return [
             item
             for item in events
             if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
         ]
+
+    def _get_head_finder(self, pull_request: Document, branch: str) -> PusherFinder | None:
+        """Return the finder for the repository that has a pull request's branch, if there is one."""
+        if not is_from_fork(pull_request):
+            return self.pushers if branch in self.refs else None
+        fork = get_string_at(pull_request, "head", "repo", "full_name")
+        return PusherFinder(self.api, fork, {}) if fork else None
 
     def _is_waiting(self, number: int, head: str) -> bool:
         request = find_request(self.workflows, number, head)

@@ -11,11 +11,13 @@ import structlog
 import trio
 
 from coterie.forge.api import GitHubApi
+from coterie.forge.repositories.events import get_account_id
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.pushes import TAG
 from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.clock.people import UNKNOWN_USER
+from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 FORGE_ACTIONS_USERS: Final = frozenset({"github-actions[bot]", "gitea-actions", "forgejo-actions"})
@@ -41,6 +43,7 @@ class ReportedPush(NamedTuple):
 
     login: str
     before: str
+    user_id: str = ""
 
 
 Pushers = Mapping[RefUpdate, ReportedPush]
@@ -52,7 +55,7 @@ def read_webhook_pushers(payload: Document) -> Pushers:
     # For an annotated tag, `after` is the tag object.
     after = get_string_at(payload, "head_commit", "id") or get_string_at(payload, "after")
     login = get_string_at(payload, "sender", "login")
-    push = ReportedPush(login, get_string_at(payload, "before"))
+    push = ReportedPush(login, get_string_at(payload, "before"), get_account_id(payload.get("sender")))
     return {RefUpdate(get_string_at(payload, "ref"), after): push} if after and login else {}
 
 
@@ -63,7 +66,14 @@ class PusherFinder:
     api: GitHubApi
     full_name: str
     logins: dict[RefUpdate, str]
+    ids: dict[str, str] = field(default_factory=dict[str, str], kw_only=True)
+    """The ID behind each login. The token may be unable to read the user's profile."""
     _deadline: float = field(default_factory=lambda: trio.current_time() + WAIT_S_MAX)
+
+    async def find_account(self, ref: str, before: str, after: str, seen_at: float = inf) -> dict[str, Json]:
+        """Like `find`, but also return the user's ID."""
+        login = await self.find(ref, before, after, seen_at)
+        return {"login": login, "id": self.ids.get(login)}
 
     async def find(self, ref: str, before: str, after: str, seen_at: float = inf) -> str:
         """Return the login of the user who moved a ref, or UNKNOWN_USER. Raise ApiError on a temporary failure.
@@ -118,7 +128,10 @@ class PusherFinder:
                     entries = [dict(entry) for entry in document or ()]
                 for entry in entries:
                     if after := get_string_at(entry, "after") if is_github else _read_gitea_update(entry, ref):
-                        yield after, get_string_at(entry, "actor" if is_github else "act_user", "login") or UNKNOWN_USER
+                        key = "actor" if is_github else "act_user"
+                        login = get_string_at(entry, key, "login") or UNKNOWN_USER
+                        self.ids[login] = get_account_id(entry.get(key))
+                        yield after, login
                 if not (pages_left := pages_left - 1):
                     break
 

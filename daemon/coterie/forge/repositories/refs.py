@@ -101,9 +101,10 @@ class RefSync:
             if not await self.workflows.select(event):
                 continue
             if self.finder is None:  # only a forge knows who pushed
-                actor = get_string_at(await read_commit(git, event.commit), "author", "name")
+                author = get_string_at(await read_commit(git, event.commit), "author", "name")
+                selected.append(replace(event, actor=author))
             else:
                 seen_at = self.recorder.get_detection_time(ref)
-                actor = await self.finder.find(ref, before, NULL_SHA if is_deleted else after, seen_at)
-            selected.append(replace(event, actor=actor))
+                pusher = await self.finder.find_account(ref, before, NULL_SHA if is_deleted else after, seen_at)
+                selected.append(event.caused_by(pusher))
         return selected

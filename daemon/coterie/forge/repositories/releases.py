@@ -83,7 +83,8 @@ async def sync_releases(
             is_by_job |= "published" in actions and job_pushes.may_have_published(id_, release["tag_name"])
             is_by_job |= actions == ["unpublished"] and job_pushes.has_deleted(ref)  # a release needs its tag
             if not is_by_job and ref in refs and workflows.subscription.allows(ref):
-                events = [_build_event(action, release, new, ref, refs[ref]) for action in actions]
+                author = release.get("author") if "created" in actions else None  # others can edit and publish it
+                events = [_build_event(action, release, new, ref, refs[ref]).caused_by(author) for action in actions]
         await recorder.record(subject, state, await workflows.build_runs(events))
     if not is_waiting:  # the waiting release must still count as new at the next poll
         await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
@@ -115,5 +116,4 @@ def _build_state(id_: int, description: str) -> tuple[str, State]:
 
 def _build_event(action: str, release: Document, state: str, ref: str, commit: str) -> RepositoryEvent:
     payload: dict[str, Json] = {"action": action, "release": dict(release)}
-    actor = get_string_at(payload, "release", "author", "login")
-    return RepositoryEvent("release", f"{release['id']}/{action}/{state}", ref, commit, actor, payload)
+    return RepositoryEvent("release", f"{release['id']}/{action}/{state}", ref, commit, "", payload)

@@ -7,6 +7,7 @@ repeating or reordering each other's work.
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -251,13 +252,14 @@ class RepositorySync:
             JobPushes(self.starter.peer, repository.id, overdue),
             {key: item.login for key, item in pushers.items()},
         )
-        finder = PusherFinder(subscription.api, repository.full_name, logins) if subscription.api else None
+        ids = {item.login: item.user_id for item in pushers.values()}
+        finder = PusherFinder(subscription.api, repository.full_name, logins, ids=ids) if subscription.api else None
 
         async def register_first(head: str) -> None:
             # A trigger counts only from its registration on. Without transitions, the member that starts a workflow
             # also cannot tell that the registration is outdated. In all other cases, the runs should not have to wait.
             if (is_leader and recorder.snapshot.heads is None) or await workflows.adds_automatic_trigger(head):
-                await self._register(state, workflows, cursors)
+                await self._register(state, workflows, cursors, finder)
 
         inputs = state.refs, cursors, subscription.allow, repository.name, repository.default_branch
         if state.compared != inputs:
@@ -279,7 +281,7 @@ class RepositorySync:
             await recorder.finish(has_errors=bool(progress.errors))
         if is_leader and subscription.default_ref not in recorder.deferred and not recorder.is_outdated:
             with progress.isolate():
-                await self._register(state, workflows, cursors)
+                await self._register(state, workflows, cursors, finder)
         if not progress.errors and not recorder.is_outdated and self._may_publish:
             await job_pushes.save(is_complete=recorder.repeat_at == inf, has_read_all=not recorder.is_incomplete)
 
@@ -301,7 +303,9 @@ class RepositorySync:
         prefix = build_name_prefix(state.subscription.repository)
         return any(name.startswith(prefix) for name in self.replica.coterie.registrations)
 
-    async def _register(self, state: SyncState, workflows: CommitWorkflows, cursors: Mapping[str, str]) -> None:
+    async def _register(
+        self, state: SyncState, workflows: CommitWorkflows, cursors: Mapping[str, str], finder: PusherFinder | None
+    ) -> None:
         if self._is_registered(state):
             return
         subscription, source = state.subscription, self._describe_source(state)
@@ -312,7 +316,10 @@ class RepositorySync:
             await self.unregister(subscription.repository)
         elif not is_watched or state.at_ms or cursors.get(ref) != head or not self._has_registrations(state):
             # A watched repository's registrations are never pruned from the clock, so a restart must not repeat them.
-            state.registered_names, registration_errors = await workflows.register(head)
+            before = cursors.get(ref, "")
+            seen_at = -inf if before == head else inf  # the poll that recorded the push has waited for its entry
+            find_pusher = partial(finder.find_account, ref, before, head, seen_at) if finder else None
+            state.registered_names, registration_errors = await workflows.register(head, find_pusher)
             errors = registration_errors | errors
         if head and self._may_publish:
             repository, files = subscription.repository, await workflows.read_files(head)
