@@ -39,6 +39,14 @@ def test_rules_are_set_shown_and_removed(cli: Cli, fake_daemon: FakeDaemon) -> N
     assert cli("environment", "set", "prod", "main").code == 2
 
 
+def test_setting_rules_shows_the_daemons_warnings(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warning = "beta would ignore --branch"
+    monkeypatch.setattr(type(fake_daemon.environments), "set", lambda _, view: replace(view, warnings=(warning,)))
+    assert f"warning: {warning}" in cli("environment", "set", "prod", "--branch", "main").err
+
+
 def test_removing_rules_names_the_secrets_that_remain(
     cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
