@@ -19,6 +19,7 @@ from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.job_task import JobTask
 from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie_protocols.clock.ops import Submit
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.replica.replica import Replica
@@ -120,7 +121,8 @@ class ClaimResolver:
 
         config = self.jobs.build_config(attempt, workflow.submission)
         github, context = build_github_context(config, job.job), build_job_context(config, "")
-        if repository.host_type in ("git", "directory") or submission.event in _EVENTS_WITHOUT_ACCOUNT:
+        has_account = repository.host_type not in ("git", "directory") and github.get("actor") != UNKNOWN_USER
+        if not has_account or submission.event in _EVENTS_WITHOUT_ACCOUNT:
             github |= {"actor": "", "actor_id": ""}
         if environment:
             subject = format_subject(repository, "environment", environment)

@@ -168,6 +168,12 @@ async def test_the_actor_is_claimed_only_if_the_forge_has_named_it(tmp_path, eve
     assert (await scene.get_claims(scene.claim()))["actor"] == actor
 
 
+async def test_an_unknown_actor_is_not_claimed(tmp_path):
+    changes = {"git": MAIN | RunMetadata(actor="ghost"), "repository": replace(REPOSITORY, host_type="github")}
+    scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}", event="push", **changes)
+    assert (await scene.get_claims(scene.claim()))["actor"] == ""
+
+
 @pytest.mark.parametrize("age_s", [CLEANUP_S_MAX - 1, CLEANUP_S_MAX + 1, -1, -CLEANUP_S_MAX - 1])
 async def test_a_cancelled_job_gets_tokens_only_while_it_cleans_up(tmp_path, age_s):
     scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}")
