@@ -1,6 +1,6 @@
 """Lists the public interface, one item per line: commands, options, settings, Python names, routes and MCP tools.
 
-`python tests/compat/surface.py > tests/compat/surface-RELEASE.txt` writes the list of a release. Remove the
+In `tests`, `python -m compat.surface > compat/surface-RELEASE.txt` writes the list of a release. Remove the
 lines that the enums of `coterie.p2p` inherit from `str` and `Enum`, because they depend on the Python version.
 """
 
@@ -10,7 +10,6 @@ import inspect
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import Mock
 
 import click
 import trio
@@ -19,8 +18,8 @@ import yaml
 import coterie
 import coterie.p2p
 from coterie.agents.server import build_server
-from coterie.api.routes.application import create_app
 from coterie.cli.main import coterie as program
+from support.assembly import get_complete_api
 
 SETTINGS = Path(__file__).resolve().parents[2] / "config/coterie.yaml"
 CORE = {
@@ -80,8 +79,7 @@ def list_parameters(path, value) -> Iterator[str]:
 
 
 def list_routes() -> Iterator[str]:
-    dependencies = [name for name in inspect.signature(create_app).parameters if name != "version"]
-    api = create_app(**dict.fromkeys(dependencies, Mock()), version="0").openapi()
+    api = get_complete_api().app.openapi()
     schemas = api["components"]["schemas"]
     for path, methods in api["paths"].items():
         for method, operation in methods.items():

@@ -1,16 +1,14 @@
 """Tests that the public interface still includes everything from earlier releases."""
 
 import re
-from inspect import signature
 from pathlib import Path
-from unittest.mock import Mock
 
 import click
 import pytest
 
 from compat.surface import collect_surface
-from coterie.api.routes.application import create_app
 from coterie.cli.main import coterie as program
+from support.assembly import get_complete_api
 
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.txt"))
 LISTED_SHORTCUTS = ("list", "logs", "rerun", "run", "submit", "watch")
@@ -55,7 +53,6 @@ def test_help_still_lists_released_commands_and_options():
 
 
 def test_module_qualified_schema_names_are_stable():
-    dependencies = [name for name in signature(create_app).parameters if name != "version"]
-    api = create_app(**dict.fromkeys(dependencies, Mock()), version="0").openapi()
+    api = get_complete_api().app.openapi()
     qualified = {name for name in api["components"]["schemas"] if "__" in name}
     assert qualified == {"coterie__views__StepView", "coterie__executions__views__StepView"}

@@ -23,7 +23,6 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
-from unittest.mock import Mock
 
 import click
 
@@ -198,9 +197,9 @@ def fill_caches() -> None:
     """Prepare the routes of the API and load the CA certificates, which every daemon would otherwise do itself."""
     import httpx
 
-    from coterie.api.routes.application import create_app
+    from support.assembly import get_complete_api
 
-    create_app(Mock(), Mock(), Mock(), "0").openapi()
+    get_complete_api().app.openapi()
     httpx.create_ssl_context()
 
 

@@ -13,7 +13,8 @@ from urllib.parse import parse_qsl, urlsplit
 import httpx
 import pytest
 
-from coterie.api.routes.application import create_app
+from coterie.api.routes.application import create_api
+from coterie.api.routing import Api
 from coterie.api.services import ApiServices
 from coterie.api.uploads import Uploads
 from coterie.app.web_server import build_web_server
@@ -29,6 +30,7 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder
+from support.assembly import get_all_routes
 from support.service_harness import REQUEST, ServiceHarness
 
 URL = "https://ci.example.org"
@@ -85,7 +87,8 @@ class WebHarness:
         services = (self.service, self.overview, self.links, self.node.registry, repositories, self.people)
         backend = Backend(self.member.replica, *services, has_sign_in)
         self.server = build_web_server(config, backend)
-        self.app = self.server.build_app(self.forward)
+        self.api = Api(self.forward, get_all_routes())
+        self.app = self.server.build_app(self.api)
         self.browser = httpx.AsyncClient(
             transport=httpx.ASGITransport(self.app), base_url=URL, headers={"origin": URL}, trust_env=False
         )
@@ -93,7 +96,7 @@ class WebHarness:
     @cached_property
     def _api(self):
         services = ApiServices(overview=self.overview)
-        return create_app(self.service, services, Uploads(self.service.data_dir / "incoming", 1), "0")
+        return create_api(self.service, services, Uploads(self.service.data_dir / "incoming", 1), "0").app
 
     async def forward(self, scope, receive, send) -> None:
         self.forwarded.append(scope["path"])

@@ -21,6 +21,7 @@ from coterie.api.guard import Application, Receive, RequestGuard, Scope, Send, s
 from coterie.api.problems import build_problem
 from coterie.api.routes.application import handle_validation_error
 from coterie.api.routes.tasks import add_submitter_routes
+from coterie.api.routing import Routes
 from coterie.api.socket_file import BACKLOG
 from coterie.cluster.tasks.job_tasks import JobTasks
 from coterie.cluster.tasks.tasks import TaskService
@@ -84,7 +85,9 @@ class JobApiServer:
     def _app(self) -> Application:
         """The application that all jobs share. It is built on first use, because most jobs never call it."""
         app = FastAPI(openapi_url=None)
-        add_submitter_routes(app.router, _JOB_TASKS.get)
+        routes = Routes()
+        add_submitter_routes(routes, _JOB_TASKS.get)
+        routes.add_to(app.router)
         app.add_middleware(cast("Any", RequestGuard), streamed=frozenset(), body_limits={})
         app.add_exception_handler(RequestValidationError, handle_validation_error)
         app.add_exception_handler(HTTPException, _reject_route)

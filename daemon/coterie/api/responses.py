@@ -3,21 +3,13 @@
 Most views are defined in `coterie.cluster.views`, `coterie.cluster.triggers.views` and `coterie.engine.service.views`.
 """
 
-from collections.abc import Callable
-from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache, wraps
-from typing import Any, Final, Literal, ParamSpec
+from typing import Literal
 
-from fastapi import FastAPI
 from pydantic_core import to_json
 from starlette.responses import Response
 
 from coterie.cluster.views import IsolationView
-
-_Params = ParamSpec("_Params")
-_INCLUDE_SCHEMAS: Final = ContextVar("described", default=False)
-"""Whether the routes that are being created should declare their response schemas."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,32 +54,3 @@ class Problem:
 
 def build_json_response(view: object, status: int = 200) -> Response:
     return Response(to_json(view), status, media_type="application/json")
-
-
-def describe_response(view: type, status: int = 200) -> dict[str, Any]:
-    """Return the route decorator arguments that declare `view` as the response schema."""
-    responses = {status: {"model": view}} if _INCLUDE_SCHEMAS.get() else {}
-    return {"status_code": status, "response_model": None, "responses": responses}
-
-
-def defer_response_schemas(create: Callable[_Params, FastAPI]) -> Callable[_Params, FastAPI]:
-    """Decorate an application factory so that response schemas are built only when the OpenAPI document is requested.
-
-    Nothing else uses the schemas, and building them takes FastAPI a tenth of the daemon's startup time.
-    """
-
-    @wraps(create)
-    def create_without_schemas(*args: _Params.args, **kwargs: _Params.kwargs) -> FastAPI:
-        @cache
-        def openapi() -> dict[str, Any]:
-            token = _INCLUDE_SCHEMAS.set(True)
-            try:
-                return create(*args, **kwargs).openapi()
-            finally:
-                _INCLUDE_SCHEMAS.reset(token)
-
-        app = create(*args, **kwargs)
-        app.openapi = openapi  # type: ignore[method-assign]  # FastAPI's documented way to customize the schema
-        return app
-
-    return create_without_schemas

@@ -2,13 +2,13 @@
 
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import structlog
 import trio
-from fastapi import APIRouter, FastAPI
+from fastapi import FastAPI
 from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import Response
@@ -18,7 +18,8 @@ from coterie.api.guard import Application, RequestGuard
 from coterie.api.peer_credentials import PEER_PID, PEER_UID
 from coterie.api.problems import MEDIA_TYPE, build_problem, encode_problem
 from coterie.api.responses import Stopping, build_json_response
-from coterie.api.routes.application import create_app
+from coterie.api.routes.application import create_api
+from coterie.api.routing import Routes
 from coterie.api.services import ApiServices
 from coterie.api.tunnels import is_tunnel_request, serve_tunnel
 from coterie.api.uploads import Uploads
@@ -66,13 +67,13 @@ async def serve(
     """
     uploads = Uploads(incoming_dir, source_bytes_max)
     uploads.clear()
-    app = create_app(daemon, services, uploads, version)
+    api = create_api(daemon, services, uploads, version)
     async with trio.open_nursery() as nursery:
         if services.dashboard is not None:
-            nursery.start_soon(services.dashboard.run, app)
+            nursery.start_soon(services.dashboard.run, api)
         if services.serve_web is not None:
-            nursery.start_soon(services.serve_web, app)
-        await ControlServer(app, has_group, services.shells).run(_wrap_listener(listener))
+            nursery.start_soon(services.serve_web, api)
+        await ControlServer(api.app, has_group, services.shells).run(_wrap_listener(listener))
 
 
 async def serve_without_daemon(
@@ -81,10 +82,10 @@ async def serve_without_daemon(
     stop: Callable[[], None],
     has_group: bool,
     data_dir: Path,
-    routers: Sequence[APIRouter] = (),
+    routes: Routes,
 ) -> None:
-    """Serve until cancelled, responding with `get_error()` to every request except `/v1/stop` and `routers`."""
-    app = _create_placeholder_app(get_error, stop, data_dir, routers)
+    """Serve until cancelled, responding with `get_error()` to every request except `/v1/stop` and `routes`."""
+    app = _create_placeholder_app(get_error, stop, data_dir, routes)
     await ControlServer(app, has_group).run(_wrap_listener(listener))
 
 
@@ -93,7 +94,7 @@ def _wrap_listener(listener: socket.socket) -> list[trio.SocketListener]:
 
 
 def _create_placeholder_app(
-    get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path, routers: Sequence[APIRouter]
+    get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path, routes: Routes
 ) -> Application:
     """Create the application that runs while this machine is not a member."""
 
@@ -110,8 +111,7 @@ def _create_placeholder_app(
         return Response(encode_problem(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
 
     app = FastAPI(openapi_url=None)
-    for router in routers:
-        app.include_router(router)
+    routes.add_to(app.router)
     app.add_route("/v1/stop", begin_stop, methods=["POST"])
     app.add_route("/{path:path}", reject, methods=list(_METHODS))
     return RequestGuard(app, streamed=frozenset(), body_limits={})

@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from coterie.api.guard import Application
 from coterie.api.routes.dashboard import DashboardService
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
+from coterie.api.routing import Api
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.members.membership import MembershipService
@@ -44,7 +44,7 @@ class ApiServices:
     settings: SettingsReloader | None = None
     oidc: OidcService | None = None
     run_links: RunLinks | None = None
-    serve_web: Callable[[Application], Awaitable[None]] | None = None
+    serve_web: Callable[[Api], Awaitable[None]] | None = None
     """Serves run links and sign-in until cancelled, given the API."""
     may_sign_in: Callable[[], bool] | None = None
     """Returns whether this machine may sign people in. None if sign-in is not configured."""

@@ -4,16 +4,16 @@ A machine invited with a short token searches for any member that admits it, eve
 then, the log and the commands report why it is waiting. A removed machine only reports its removal.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
 import structlog
 import trio
-from fastapi import APIRouter
 
-from coterie.api.routes.network import NetworkView, build_bootstrap_router, build_network_router
+from coterie.api.routes.network import NetworkView, add_bootstrap_routes, add_network_routes
+from coterie.api.routing import Routes
 from coterie.api.server import serve_without_daemon
 from coterie.api.socket_file import ControlSocket
 from coterie.app.data_directory import MembershipRecord, build_membership, write_membership
@@ -46,8 +46,8 @@ REMOVED_HINT: Final = (
     "to rejoin or join another coterie, run `coterie down`, then `coterie join TOKEN`; old data is kept"
 )
 
-StartServing = Callable[[Callable[[], UserError], Sequence[APIRouter]], None]
-"""Starts serving the routers, and rejecting all other commands with the error."""
+StartServing = Callable[[Callable[[], UserError], Routes], None]
+"""Starts serving the routes, and rejecting all other commands with the error."""
 
 
 async def await_admission(
@@ -77,8 +77,10 @@ async def await_admission(
         trio.open_nursery() as nursery,
     ):
         build_view = partial(handshake.build_view, open_net)
-        routers = build_network_router(build_view, open_net), build_bootstrap_router(open_net)
-        serve(partial(handshake.build_pending_error, open_net), routers)
+        routes = Routes()
+        add_network_routes(routes, build_view, open_net)
+        add_bootstrap_routes(routes, open_net)
+        serve(partial(handshake.build_pending_error, open_net), routes)
         notify.ready(handshake.activity)
         nursery.start_soon(_cancel_on_event, stopping, nursery.cancel_scope)
         nursery.start_soon(handshake.log_progress, open_net)
@@ -97,7 +99,7 @@ async def serve_removed(
 ) -> None:
     """Reject every command with the removal notice until the daemon is stopped."""
     async with _open_control_socket(settings, notify, control_socket) as (stopping, serve):
-        serve(lambda: NotAllowed(notice, REMOVED_HINT), ())
+        serve(lambda: NotAllowed(notice, REMOVED_HINT), Routes())
         notify.ready(notice)
         log.warning(notice, hint=REMOVED_HINT)
         await stopping.wait()
@@ -115,8 +117,8 @@ async def _open_control_socket(
     ):
         async with trio.open_nursery() as nursery:
 
-            def serve(build_error: Callable[[], UserError], routers: Sequence[APIRouter]) -> None:
-                run = partial(serve_without_daemon, data_dir=settings.data_dir, routers=routers)
+            def serve(build_error: Callable[[], UserError], routes: Routes) -> None:
+                run = partial(serve_without_daemon, data_dir=settings.data_dir, routes=routes)
                 nursery.start_soon(run, listener, build_error, stopping.set, bool(settings.socket_group))
 
             nursery.start_soon(notify.watchdog, lambda: True)

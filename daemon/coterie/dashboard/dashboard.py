@@ -12,6 +12,7 @@ import trio
 from coterie.api.connections import ConnectionPool, HttpConnection, HttpServer
 from coterie.api.guard import Application
 from coterie.api.routes.dashboard import DashboardView
+from coterie.api.routing import Api
 from coterie.dashboard.files import StaticFiles
 from coterie.dashboard.guard import ON_AUTHENTICATED, DashboardGuard
 from coterie.dashboard.pages import build_pages_app
@@ -68,7 +69,7 @@ class Dashboard:
             await self._sessions.wait_until_used(url.partition("#")[2])
         return not timeout_scope.cancelled_caught
 
-    async def run(self, api: Application) -> None:
+    async def run(self, api: Api) -> None:
         """Wait until the dashboard is requested, then serve it until cancelled. Requests to `api` need a session."""
         await self._requested.wait()
         try:

@@ -16,6 +16,7 @@ from starlette.requests import cookie_parser
 
 from coterie.api.guard import Application, Message, Receive, Scope, Send, send_problem
 from coterie.api.problems import RequestRejected, build_problem
+from coterie.api.routing import DASHBOARD, Api
 from coterie.dashboard.sessions import SessionStore
 
 API_PREFIX: Final = "/v1/"
@@ -42,19 +43,6 @@ API_HEADERS: Final = {
     "content-security-policy": "default-src 'none'; frame-ancestors 'none'; sandbox",
 }
 """API responses can contain job output, so browsers must never render them as part of this origin."""
-_RUN: Final = "/v1/workflows/[^/]+"
-_EXECUTION: Final = "/v1/executions/[^/]+"
-_ALLOWED_GET_PATHS: Final = re.compile(
-    "/v1/(?:now|feed|runs|runs/[^/]+|status|members|network|clock|checks|health|tasks|executions|policy/log"
-    "|notifications|registrations|registrations/inputs|repositories|repository-summaries|github)"
-    "|/v1/(?:deployments|timings|runs/[^/]+/(?:tests|pending-deployments))"
-    f"|{_RUN}(?:/steps|/artifacts|/artifacts/[^/]+|/explain|/execution-plan|/(?:logs|lines|search)/.+)?"
-    f"|{_EXECUTION}(?:/steps|/steps/[^/]+/result|/explain|/metrics|/timeline|/events|/logs/[^/]+)?"
-)
-_ALLOWED_POST_PATHS: Final = re.compile(
-    f"/v1/triggers|/v1/registrations/remove|{_RUN}/(?:rerun|cancel|approval)|{_EXECUTION}/(?:cancel|pause|resume|retry|rerun|skip|signal|answer)"
-)
-"""The API routes available to the dashboard. All others require the control socket."""
 
 
 class DashboardGuard:
@@ -63,7 +51,7 @@ class DashboardGuard:
     `hosts` lists the host names accepted in addition to loopback, for use behind a reverse proxy.
     """
 
-    def __init__(self, pages: Application, api: Application, sessions: SessionStore, hosts: Iterable[str] = ()) -> None:
+    def __init__(self, pages: Application, api: Api, sessions: SessionStore, hosts: Iterable[str] = ()) -> None:
         self._hosts = _LOOPBACK | {host.lower() for host in hosts}
         self._pages = pages
         self._api = api
@@ -80,24 +68,18 @@ class DashboardGuard:
         except RequestRejected as rejection:
             await send_problem(receive, send, build_problem(rejection))
             return
-        await (self._api if is_data else self._pages)(scope, receive, send)
+        await (self._api.app if is_data else self._pages)(scope, receive, send)
 
     def _check(self, scope: Scope, is_data: bool) -> None:
         headers = Headers(scope=scope)
         require_same_origin(scope["method"], headers, self._hosts)
         if is_data:
             require_session(scope, headers, self._sessions)
-            if not is_route_allowed(scope["method"], scope["path"]):
+            method = "GET" if scope["method"] == "HEAD" else scope["method"]
+            if self._api.routes.find(DASHBOARD, method, scope["path"]) is None:
                 raise RequestRejected(
                     HTTPStatus.NOT_FOUND, "this route is not available through the dashboard", "use the control socket"
                 )
-
-
-def is_route_allowed(method: str, path: str) -> bool:
-    """Return whether the dashboard may use this API route."""
-    if method in ("GET", "HEAD"):
-        return _ALLOWED_GET_PATHS.fullmatch(path) is not None
-    return method == "POST" and _ALLOWED_POST_PATHS.fullmatch(path) is not None
 
 
 def require_same_origin(method: str, headers: Mapping[str, str], hosts: Container[str]) -> None:

@@ -1,17 +1,14 @@
 """Tests how the daemon's services are connected."""
 
 from pathlib import Path
-from unittest.mock import MagicMock
 
 import pytest
-import trio
 
 from coterie.app import services
-from coterie.settings.reloader import SettingsReloader
-from protocols.builders import key
+from support.assembly import assemble
 
 
-async def test_pollers_the_reporter_and_the_relay_share_write_budgets(
+def test_pollers_the_reporter_and_the_relay_share_write_budgets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     built = {}
@@ -22,8 +19,6 @@ async def test_pollers_the_reporter_and_the_relay_share_write_budgets(
     classes = services.RepositoryService, services.CommitReportingService, services.RelayServer
     for cls in classes:
         record(cls)
-    monkeypatch.setattr(services, "find_given_key", lambda *_: None)
-    reloader = SettingsReloader(None, {"data_dir": tmp_path})
-    services.build_services(reloader.initial, key(1), MagicMock(), MagicMock(), trio.Event(), reloader)
+    assemble(tmp_path)
     repositories, reporting, relay = (built[cls] for cls in classes)
     assert repositories.clients.budgets is reporting.budgets is relay.budgets

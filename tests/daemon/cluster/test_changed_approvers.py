@@ -11,7 +11,8 @@ import trio
 from fastapi import FastAPI
 from trio.testing import MockClock
 
-from coterie.api.routes.secrets import build_environment_router
+from coterie.api.routes.secrets import add_environment_routes
+from coterie.api.routing import Routes
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.views import EnvironmentView, RunView
 from coterie_protocols.clock.people import Person
@@ -97,7 +98,8 @@ async def test_rules_that_name_people_are_shared_by_default(
     async with team.start(ADMIN) as admin:
         app = FastAPI()
         people: Any = SimpleNamespace(resolve_approvers=resolve_approvers)
-        app.include_router(build_environment_router(admin.harness.service, admin.shared, people))
+        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, people)
+        routes.add_to(app.router)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as client:
             (await client.put("/v1/environments/prod", json=body)).raise_for_status()
         assert admin.shared.has("environment", "", "prod") == is_shared

@@ -13,7 +13,8 @@ import trio
 from fastapi import FastAPI
 from trio.testing import MockClock
 
-from coterie.api.routes.secrets import build_environment_router
+from coterie.api.routes.secrets import add_environment_routes
+from coterie.api.routing import Routes
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.secrets.job_values import JobValueResolver
@@ -404,7 +405,8 @@ async def test_rules_and_secrets_cannot_be_shared_separately_in_any_order(
 ) -> None:
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
+        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, None)
+        routes.add_to(app.router)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             url, rules = "/v1/environments/prod", {"repository": of_rules, "branches": ["main"]}
             await http.put(url, json={**rules, "shared": False})
@@ -426,7 +428,8 @@ async def test_weaker_shared_rules_do_not_stand_in_for_local_ones(
 ) -> None:
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
+        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, None)
+        routes.add_to(app.router)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             url, local = "/v1/environments/prod", {"repository": APP.name, "branches": ["main"], "shared": False}
             await http.put(url, json={**shared, "shared": True})
@@ -456,7 +459,8 @@ async def test_no_sequence_of_commands_leaves_a_shared_secret_with_weaker_rules(
     rng, refused = Random(seed), 0
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
+        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, None)
+        routes.add_to(app.router)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             for _ in range(120):
                 url, scope, choice = "/v1/environments/prod", rng.choice(("", APP.name)), rng.randrange(8)
@@ -502,7 +506,8 @@ async def test_the_secrets_for_dependabot_have_no_rules(team: Team, autojump_clo
     async with team.start(ADMIN) as admin:
         await admin.shared.set_value("secret", "", DEPENDABOT_SCOPE, "NPM", "value")
         app = FastAPI()
-        app.include_router(build_environment_router(admin.harness.service, admin.shared, None))
+        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, None)
+        routes.add_to(app.router)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
             with pytest.raises(UserError, match="is not an environment"):
                 await http.put(f"/v1/environments/{DEPENDABOT_SCOPE}", json={"branches": ["main"]})

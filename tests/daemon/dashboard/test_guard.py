@@ -7,10 +7,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from coterie.api.routing import DASHBOARD
 from coterie.client.calls.client import Client
 from coterie.dashboard import dashboard
 from coterie.dashboard.dashboard import Dashboard
-from coterie.dashboard.guard import is_route_allowed
+from support.assembly import get_all_routes
 from support.dashboard_harness import TIMEOUT_S, DashboardClient, serve_dashboard
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
 
@@ -58,9 +59,11 @@ def test_session_grants_access_only_to_dashboard_routes(browser: DashboardClient
         assert browser.request(path, {}).status == 404
 
 
-@pytest.mark.parametrize("path", ["/v1/workflows/a/../../stop", "/v1/workflows/a/cancel/", "/v1/stop", "//v1/stop"])
+@pytest.mark.parametrize(
+    "path", ["/v1/workflows/a/../../stop", "/v1/workflows/a/cancel/", "/v1/stop", "//v1/stop", "/v1/triggers\n"]
+)
 def test_path_variants_do_not_bypass_the_allowlist(path: str) -> None:
-    assert not is_route_allowed("POST", path)
+    assert get_all_routes().find(DASHBOARD, "POST", path) is None
 
 
 def test_token_can_be_used_by_only_one_browser(address: Callable[[], str]) -> None:

@@ -12,17 +12,19 @@ from starlette.responses import Response
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from coterie.api.problems import RequestRejected
+from coterie.api.routing import LINK, READER, WRITER
 from coterie.client.calls.client import Client
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.links import RunLinks
 from coterie.dashboard.web import limits
-from coterie.dashboard.web.routes import LINK_DOWNLOAD_BYTES_MAX, LINK_ROUTES, PERSON_ROUTES
+from coterie.dashboard.web.routes import LINK_DOWNLOAD_BYTES_MAX
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_URLS_TOPIC
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder, key
+from support.assembly import get_all_routes
 from support.cli_runner import Cli
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
 from support.web_harness import APP, HIDDEN, WebHarness
@@ -46,10 +48,12 @@ async def test_a_run_link_shows_only_results_and_logs(tmp_path: Path) -> None:
         web.member.runner.finish("build", TaskResult("failure", reason="it broke", outputs={"key": "an output"}))
         await web.node.wait_for_status(run, "failure")
         url, shown = web.links.get_url(run), ""
-        for method, template in PERSON_ROUTES.keys() - {("GET", "/v1/feed")}:
-            path = template.replace("{run}", run).replace("{job:path}", "build")
+        for route in (route for route in get_all_routes() if route.path != "/v1/feed"):
+            if route.audiences.isdisjoint((LINK, READER, WRITER)):
+                continue
+            method, path = route.method, route.path.replace("{run}", run).replace("{job:path}", "build")
             status, text = await fetch(web, f"{url}{path}?text=begins&summaries=true", method)
-            assert status == (200 if (method, template) in LINK_ROUTES else 404), path
+            assert status == (200 if LINK in route.audiences else 404), path
             shown += text
         assert all(text in shown for text in ("it broke", "build begins", APP.name, "a" * 40))
         assert not any(text in shown for text in ("prod", "an output", web.member.replica.me))

@@ -13,11 +13,10 @@ import trio
 from pydantic import ValidationError
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coterie.api.routes.application import create_app
+from coterie.api.routing import LINK, READER, WRITER
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.views import ObstacleView
-from coterie.dashboard.web.routes import LINK_ROUTES, PERSON_ROUTES
 from coterie.dashboard.web.sessions import SESSION_S, PersonSessions
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import parse_host
@@ -29,6 +28,7 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.notes import SIGN_OUTS_TOPIC_PREFIX
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder, key
+from support.assembly import get_all_routes
 from support.service_harness import WORKFLOW_TEXT
 from support.web_harness import ADA, APP, FORGE, HIDDEN, URL, WebHarness, fake_oauth_forge  # noqa: F401
 
@@ -55,11 +55,10 @@ async def test_a_reader_sees_nothing_of_another_repository_through_any_route(
     own, hidden = await web.push(), await web.push(HIDDEN, "hidden-branch", text=HIDDEN_TEXT)
     await web.register(HIDDEN)
     await web.sign_in()
-    paths = create_app(Mock(), Mock(), Mock(), "0").openapi()["paths"]
-    routes = [(method.upper(), path) for path, methods in paths.items() for method in methods]
-    allowed = {(method, path.replace(":path", "")) for method, path in PERSON_ROUTES}
-    assert allowed - set(routes) == {("GET", "/session")}
-    assert LINK_ROUTES.keys() <= PERSON_ROUTES.keys()
+    declared = {(route.method, route.path.replace(":path", "")): route.audiences for route in get_all_routes()}
+    routes = list(declared)
+    allowed = {route for route, audiences in declared.items() if audiences & {READER, WRITER}}
+    assert {route for route, audiences in declared.items() if LINK in audiences} <= allowed
 
     async def request(method: str, path: str, run: str, repository: str) -> tuple[int, str]:
         path, workflow = re.sub(r"\{\w+\}", "build", path.replace("{run}", run)), f"{repository}:ci.yml"

@@ -25,7 +25,7 @@ async def web(tmp_path: Path) -> AsyncIterator[WebHarness]:
 async def listener(web: WebHarness, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> trio.SocketListener:
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 2)
     [opened] = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    nursery.start_soon(web.server.serve, web.forward, [opened])
+    nursery.start_soon(web.server.serve, web.api, [opened])
     return opened
 
 
@@ -64,7 +64,7 @@ async def test_clients_that_have_left_do_not_use_up_the_connections(
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(server._Listener, "connections_max", 2)
     [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    nursery.start_soon(web.server.serve, web.forward, [listener])
+    nursery.start_soon(web.server.serve, web.api, [listener])
     link = web.links.get_url(await web.push()).removeprefix(URL)
     for _ in range(4):
         async with await open_stream_to_socket_listener(listener) as stream:

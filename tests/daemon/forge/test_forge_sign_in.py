@@ -8,6 +8,7 @@ from urllib.parse import parse_qsl, urlsplit
 import httpx
 import pytest
 
+from coterie.api.routing import Api
 from coterie.app.web_server import build_web_server
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.runs.links import RunLinks
@@ -21,6 +22,7 @@ from coterie.settings.http_settings import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
 from daemon.forge.test_people import World, github, world  # noqa: F401
+from support.assembly import get_all_routes
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.oauth import GITHUB_CODE_S, OAuthApp
 from support.fake_forge.server import serve_forge
@@ -38,7 +40,7 @@ async def open_site(world: World, app: OAuthApp, secret_file: Path) -> AsyncGene
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
     sign_in = {"forge": world.github.url, "client_id": app.client_id, "client_secret_file": secret_file}
     server = build_web_server(RunLinksConfig(url=URL, sign_in=sign_in), Backend(harness.replica, *services, True))
-    mounts = {URL: httpx.ASGITransport(server.build_app(pytest.fail))}
+    mounts = {URL: httpx.ASGITransport(server.build_app(Api(pytest.fail, get_all_routes())))}
     async with httpx.AsyncClient(mounts=mounts, base_url=URL, headers={"origin": URL}, trust_env=False) as browser:
         yield browser
 

@@ -9,6 +9,7 @@ import httpx
 import pytest
 from pydantic_core import to_jsonable_python
 
+from coterie.api.routing import Api
 from coterie.app.web_server import build_web_server
 from coterie.cli.render.formatting import format_cancellation
 from coterie.cli.render.run_list import describe_row
@@ -38,6 +39,7 @@ from coterie_protocols.workflow.environments import is_self_review
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.forge.test_added_on_github import CI, open_pull_request, push, wait_until
+from support.assembly import get_all_routes
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.people import add_comment
 from support.fake_forge.server import serve_forge
@@ -403,7 +405,9 @@ async def test_only_a_signed_in_writer_approves_a_fork(world: World) -> None:
     links = RunLinks(harness.peer, node.peer_harness.key, url)
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
     config = RunLinksConfig(url=url, sign_in={"forge": world.github.url, "client_id": "client"})
-    app = build_web_server(config, Backend(harness.replica, *services, True)).build_app(AsyncMock())
+    app = build_web_server(config, Backend(harness.replica, *services, True)).build_app(
+        Api(AsyncMock(), get_all_routes())
+    )
     sessions = PersonSessions(harness.peer, links.key, url, world.get_person("ada").host, unix_ms)
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url=url, trust_env=False) as browser:
         for login, status in (("stranger", 404), ("reader", 403), ("ada", 200)):

@@ -5,11 +5,10 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
-from fastapi import APIRouter, Request
+from fastapi import Request
 from pydantic import Field
-from starlette.responses import Response
 
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routing import Routes
 from coterie.api.streams import StreamResponse
 from coterie.api.uploads import read_with_timeout
 from coterie.client.calls.client import SIZE_HEADER
@@ -34,27 +33,19 @@ class RemoveBody:
     cid: Annotated[str, Field(max_length=256)]
 
 
-def build_blob_router(blobs: SharedBlobs) -> APIRouter:
-    """Create the routes under /v1/blobs."""
-    router = APIRouter()
-
-    @router.post(BLOBS_PATH, **describe_response(BlobView, 201))
-    async def put(request: Request) -> Response:
+def add_blob_routes(routes: Routes, blobs: SharedBlobs) -> None:
+    @routes.post(BLOBS_PATH, status=201)
+    async def put(request: Request) -> BlobView:
         """Store the request body as a blob, and return its CID."""
         async with aclosing(request.stream()) as request_stream, aclosing(read_with_timeout(request_stream)) as chunks:
-            return build_json_response(BlobView(*await blobs.add(chunks)), 201)
+            return BlobView(*await blobs.add(chunks))
 
-    @router.post(f"{BLOBS_PATH}/remove", **describe_response(BlobView))
-    async def remove(body: RemoveBody) -> Response:
+    @routes.post(f"{BLOBS_PATH}/remove")
+    async def remove(body: RemoveBody) -> BlobView:
         """Remove a file that was added with `coterie blob put`."""
-        return build_json_response(BlobView(*await blobs.remove(body.cid)))
+        return BlobView(*await blobs.remove(body.cid))
 
-    @router.get(
-        f"{BLOBS_PATH}/{{cid:path}}",
-        status_code=200,
-        response_class=StreamResponse,
-        responses={200: {"content": {"application/octet-stream": {}}}},
-    )
+    @routes.get(f"{BLOBS_PATH}/{{cid:path}}", media_type="application/octet-stream")
     async def get(cid: str, source: str | None = None) -> StreamResponse:
         """Download a file from this machine, from a member, or from the IPFS node `source`.
 
@@ -70,5 +61,3 @@ def build_blob_router(blobs: SharedBlobs) -> APIRouter:
 
         response = StreamResponse(download, "application/octet-stream")
         return response
-
-    return router

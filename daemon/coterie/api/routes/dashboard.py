@@ -3,12 +3,9 @@
 from dataclasses import dataclass
 from typing import Annotated, Literal, Protocol
 
-from fastapi import APIRouter
 from pydantic import BaseModel, ConfigDict, Field
-from starlette.responses import Response
 
-from coterie.api.guard import Application
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routing import Api, Routes
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +37,7 @@ class AddressBody(BaseModel):
 class DashboardService(Protocol):
     """The web dashboard, as used by the API."""
 
-    async def run(self, api: Application) -> None:
+    async def run(self, api: Api) -> None:
         """Serve the dashboard until cancelled, forwarding its API requests to `api`."""
         ...
 
@@ -53,18 +50,13 @@ class DashboardService(Protocol):
         ...
 
 
-def build_dashboard_router(dashboard: DashboardService) -> APIRouter:
-    """Create the routes under /v1/dashboard."""
-    router = APIRouter()
-
-    @router.post("/v1/dashboard", **describe_response(DashboardView, 201))
-    async def open_() -> Response:
+def add_dashboard_routes(routes: Routes, dashboard: DashboardService) -> None:
+    @routes.post("/v1/dashboard", status=201)
+    async def open_() -> DashboardView:
         """Start serving the dashboard on the loopback interface if necessary, and return a single-use sign-in URL."""
-        return build_json_response(await dashboard.open(), 201)
+        return await dashboard.open()
 
-    @router.post("/v1/dashboard/entered", **describe_response(EnteredView))
-    async def entered(body: AddressBody) -> Response:
+    @routes.post("/v1/dashboard/entered")
+    async def entered(body: AddressBody) -> EnteredView:
         """Wait until a browser has signed in with the URL, or for a few seconds at most."""
-        return build_json_response(EnteredView(await dashboard.wait_for_sign_in(body.url)))
-
-    return router
+        return EnteredView(await dashboard.wait_for_sign_in(body.url))

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Annotated, Any
 
 import trio
-from fastapi import APIRouter, Query, Request
+from fastapi import Query, Request
 from pydantic import TypeAdapter, ValidationError
 from starlette.responses import Response
 
@@ -18,7 +18,8 @@ from coterie.api import bodies
 from coterie.api.events import open_execution_stream
 from coterie.api.peer_credentials import describe_peer_user
 from coterie.api.problems import RequestRejected, format_validation_errors
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.responses import build_json_response
+from coterie.api.routing import DASHBOARD, Routes
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
 from coterie.cluster.interface import Daemon
@@ -46,22 +47,17 @@ Start = Annotated[int, Query(ge=0)]
 PageSize = Annotated[int, Query(ge=1, le=STEPS_MAX)]
 
 
-def build_execution_router(daemon: Daemon, executions: ExecutionService, uploads: Uploads) -> APIRouter:
-    """Create the routes under /v1/executions, and the plan routes under /v1/workflows."""
-    router = APIRouter()
-    _add_collection_routes(router, executions, uploads)
-    _add_detail_routes(router, executions)
-    _add_stream_routes(router, executions)
-    _add_command_routes(router, executions)
-    _add_plan_routes(router, daemon, executions)
-    return router
+def add_execution_routes(routes: Routes, daemon: Daemon, executions: ExecutionService, uploads: Uploads) -> None:
+    _add_collection_routes(routes, executions, uploads)
+    _add_detail_routes(routes, executions)
+    _add_stream_routes(routes, executions)
+    _add_command_routes(routes, executions)
+    _add_plan_routes(routes, daemon, executions)
 
 
-def _add_collection_routes(router: APIRouter, executions: ExecutionService, uploads: Uploads) -> None:
-    @router.post(
-        EXECUTIONS_PATH, **describe_response(views.ExecutionView, 201), openapi_extra=_describe_submission_body()
-    )
-    async def submit(request: Request) -> Response:
+def _add_collection_routes(routes: Routes, executions: ExecutionService, uploads: Uploads) -> None:
+    @routes.post(EXECUTIONS_PATH, status=201, openapi_extra=_describe_submission_body())
+    async def submit(request: Request) -> views.ExecutionView:
         """Submit an execution. Responds once the execution is durable and has started."""
         body = await request.body()
         if len(body) > LARGE_BODY_BYTES:
@@ -69,74 +65,64 @@ def _add_collection_routes(router: APIRouter, executions: ExecutionService, uplo
         else:
             submission = _parse_submission(body)
         with uploads.consume(submission.source) as tree:
-            return build_json_response(await executions.submit(submission, describe_peer_user(), tree), 201)
+            return await executions.submit(submission, describe_peer_user(), tree)
 
-    @router.get(EXECUTIONS_PATH, **describe_response(views.ExecutionsView))
-    async def newest(limit: Limit = 50, workflow: str | None = None) -> Response:
+    @routes.get(EXECUTIONS_PATH, DASHBOARD)
+    async def newest(limit: Limit = 50, workflow: str | None = None) -> views.ExecutionsView:
         """List executions, newest first, optionally only those of one workflow."""
-        return build_json_response(executions.queries.list_views(limit, workflow))
+        return executions.queries.list_views(limit, workflow)
 
 
-def _add_detail_routes(router: APIRouter, executions: ExecutionService) -> None:
+def _add_detail_routes(routes: Routes, executions: ExecutionService) -> None:
     queries = executions.queries
 
-    @router.get("/v1/executions/{execution}", **describe_response(views.ExecutionView))
-    async def one(execution: str) -> Response:
+    @routes.get("/v1/executions/{execution}", DASHBOARD)
+    async def one(execution: str) -> views.ExecutionView:
         """Return an execution by ID, ID prefix, `@last`, `@last-failed`, or workflow ID (its latest execution)."""
-        return build_json_response(queries.get_view(execution))
+        return queries.get_view(execution)
 
-    @router.get("/v1/executions/{execution}/steps", **describe_response(views.StepsView))
-    async def steps(execution: str, start: Start = 0, limit: PageSize = 100) -> Response:
+    @routes.get("/v1/executions/{execution}/steps", DASHBOARD)
+    async def steps(execution: str, start: Start = 0, limit: PageSize = 100) -> views.StepsView:
         """Return one page of an execution's steps, ordered by position."""
-        return build_json_response(await queries.list_steps(execution, start, limit))
+        return await queries.list_steps(execution, start, limit)
 
-    @router.get("/v1/executions/{execution}/steps/{step}/result", **describe_response(views.ResultView))
-    async def result(execution: str, step: str) -> Response:
+    @routes.get("/v1/executions/{execution}/steps/{step}/result", DASHBOARD)
+    async def result(execution: str, step: str) -> views.ResultView | Response:
         """Return the result of a completed step."""
         return Response(await queries.get_result(execution, step), media_type="application/json")
 
-    @router.get("/v1/executions/{execution}/explain", **describe_response(views.ExplanationView))
-    async def explain(execution: str, step: str | None = None) -> Response:
+    @routes.get("/v1/executions/{execution}/explain", DASHBOARD)
+    async def explain(execution: str, step: str | None = None) -> views.ExplanationView:
         """Explain the state of `step` or, if it is omitted, of all steps that did not complete normally."""
-        return build_json_response(queries.explain(execution, step))
+        return queries.explain(execution, step)
 
-    @router.get("/v1/executions/{execution}/metrics", **describe_response(views.MetricsView))
-    async def metrics(execution: str, start: Start = 0, limit: PageSize = 100) -> Response:
+    @routes.get("/v1/executions/{execution}/metrics", DASHBOARD)
+    async def metrics(execution: str, start: Start = 0, limit: PageSize = 100) -> views.MetricsView:
         """Return the durations, wait times, retries, parallel efficiency and critical path of an execution."""
-        return build_json_response(await executions.measurer.get_metrics(execution, start, limit))
+        return await executions.measurer.get_metrics(execution, start, limit)
 
-    @router.get("/v1/executions/{execution}/timeline", **describe_response(views.TimelineView))
+    @routes.get("/v1/executions/{execution}/timeline", DASHBOARD)
     async def timeline(
         execution: str,
         format: bodies.TimelineFormat = "json",
         start: Start = 0,
         columns: Annotated[int, Query(ge=20, le=COLUMNS_MAX)] = 80,
-    ) -> Response:
+    ) -> views.TimelineView | Response:
         """Return the times at which each attempt became ready, started and finished, as JSON, text or SVG."""
         if format == "json":
-            return build_json_response(await executions.timelines.get_timeline(execution, start))
+            return await executions.timelines.get_timeline(execution, start)
         diagram = await executions.timelines.render(execution, format, columns)
         return Response(diagram, media_type=TIMELINE_MEDIA_TYPES[format])
 
 
-def _add_stream_routes(router: APIRouter, executions: ExecutionService) -> None:
-    @router.get(
-        "/v1/executions/{execution}/events",
-        status_code=200,
-        response_class=StreamResponse,
-        responses={200: {"content": {EVENT_STREAM: {}}}},
-    )
+def _add_stream_routes(routes: Routes, executions: ExecutionService) -> None:
+    @routes.get("/v1/executions/{execution}/events", DASHBOARD, media_type=EVENT_STREAM)
     async def events(execution: str) -> StreamResponse:
         """Stream `execution` events (coterie.execution/1) and `step` events until the execution finishes."""
         source = partial(open_execution_stream, executions, execution)
         return StreamResponse(source, EVENT_STREAM, {"cache-control": "no-store"})
 
-    @router.get(
-        "/v1/executions/{execution}/logs/{step}",
-        status_code=200,
-        response_class=StreamResponse,
-        responses={200: {"content": {"text/plain": {}}}},
-    )
+    @routes.get("/v1/executions/{execution}/logs/{step}", DASHBOARD, media_type="text/plain")
     async def logs(
         execution: str,
         step: str,
@@ -157,54 +143,52 @@ def _add_stream_routes(router: APIRouter, executions: ExecutionService) -> None:
         return StreamResponse(source, "text/plain; charset=utf-8")
 
 
-def _add_command_routes(router: APIRouter, executions: ExecutionService) -> None:
-    execution_response = describe_response(views.ExecutionView)
-
-    @router.post("/v1/executions/{execution}/cancel", **execution_response)
-    async def cancel(execution: str, body: bodies.CancelBody) -> Response:
+def _add_command_routes(routes: Routes, executions: ExecutionService) -> None:
+    @routes.post("/v1/executions/{execution}/cancel", DASHBOARD)
+    async def cancel(execution: str, body: bodies.CancelBody) -> views.ExecutionView:
         """Stop the running steps and start no new ones. Responds once the execution has finished."""
-        return build_json_response(await executions.cancel(execution, body.reason))
+        return await executions.cancel(execution, body.reason)
 
-    @router.post("/v1/executions/{execution}/pause", **execution_response)
-    async def pause(execution: str, body: bodies.NoBody | None = None) -> Response:
+    @routes.post("/v1/executions/{execution}/pause", DASHBOARD)
+    async def pause(execution: str, body: bodies.NoBody | None = None) -> views.ExecutionView:
         """Start no new steps until the execution is resumed. Running steps continue."""
-        return build_json_response(await executions.pause(execution))
+        return await executions.pause(execution)
 
-    @router.post("/v1/executions/{execution}/resume", **execution_response)
-    async def resume(execution: str, body: bodies.NoBody | None = None) -> Response:
+    @routes.post("/v1/executions/{execution}/resume", DASHBOARD)
+    async def resume(execution: str, body: bodies.NoBody | None = None) -> views.ExecutionView:
         """Resume a paused execution."""
-        return build_json_response(await executions.resume(execution))
+        return await executions.resume(execution)
 
-    @router.post("/v1/executions/{execution}/retry", **execution_response)
-    async def retry(execution: str, body: bodies.RetryBody) -> Response:
+    @routes.post("/v1/executions/{execution}/retry", DASHBOARD)
+    async def retry(execution: str, body: bodies.RetryBody) -> views.ExecutionView:
         """Retry one step, or all failed and cancelled steps, within the same execution."""
-        return build_json_response(await executions.retry(execution, body.step))
+        return await executions.retry(execution, body.step)
 
-    @router.post("/v1/executions/{execution}/rerun", **describe_response(views.ExecutionView, 201))
-    async def rerun(execution: str, body: bodies.RerunBody) -> Response:
+    @routes.post("/v1/executions/{execution}/rerun", DASHBOARD, status=201)
+    async def rerun(execution: str, body: bodies.RerunBody) -> views.ExecutionView:
         """Start a new execution of the same plan, and return it."""
-        return build_json_response(await executions.rerun(execution, body.failed, body.step), 201)
+        return await executions.rerun(execution, body.failed, body.step)
 
-    @router.post("/v1/executions/{execution}/skip", **execution_response)
-    async def skip(execution: str, body: bodies.SkipBody) -> Response:
+    @routes.post("/v1/executions/{execution}/skip", DASHBOARD)
+    async def skip(execution: str, body: bodies.SkipBody) -> views.ExecutionView:
         """Mark a step as finished without a result, stopping it if it is running."""
-        return build_json_response(await executions.skip(execution, body.step, body.reason))
+        return await executions.skip(execution, body.step, body.reason)
 
-    @router.post("/v1/executions/{execution}/signal", **execution_response)
-    async def signal(execution: str, body: bodies.SignalBody) -> Response:
+    @routes.post("/v1/executions/{execution}/signal", DASHBOARD)
+    async def signal(execution: str, body: bodies.SignalBody) -> views.ExecutionView:
         """Send a signal. It is retained until a `wait` step consumes it."""
-        return build_json_response(await executions.signal(execution, body.name, body.data))
+        return await executions.signal(execution, body.name, body.data)
 
-    @router.post("/v1/executions/{execution}/answer", **execution_response)
-    async def answer(execution: str, body: bodies.AnswerBody) -> Response:
+    @routes.post("/v1/executions/{execution}/answer", DASHBOARD)
+    async def answer(execution: str, body: bodies.AnswerBody) -> views.ExecutionView:
         """Provide the answer to an `input` step."""
-        return build_json_response(await executions.answer(execution, body.step, body.value))
+        return await executions.answer(execution, body.step, body.value)
 
 
-def _add_plan_routes(router: APIRouter, daemon: Daemon, executions: ExecutionService) -> None:
+def _add_plan_routes(routes: Routes, daemon: Daemon, executions: ExecutionService) -> None:
     plans = executions.plans
 
-    @router.get("/v1/workflows/{workflow}/execution-plan", status_code=200, response_model=None)
+    @routes.get("/v1/workflows/{workflow}/execution-plan", DASHBOARD)
     async def execution_plan(workflow: str) -> Response:
         """Return the plan (coterie.execution-plan/1) of an execution, a run, or a workflow's latest execution."""
         try:
@@ -212,16 +196,16 @@ def _add_plan_routes(router: APIRouter, daemon: Daemon, executions: ExecutionSer
         except UserError as error:
             return build_json_response(build_run_plan(_find_run(daemon, workflow, error)))
 
-    @router.post("/v1/workflows/{workflow}/validate-dependencies", **describe_response(views.ValidationView))
-    async def validate_dependencies(workflow: str, body: bodies.ValidateBody | None = None) -> Response:
+    @routes.post("/v1/workflows/{workflow}/validate-dependencies")
+    async def validate_dependencies(workflow: str, body: bodies.ValidateBody | None = None) -> views.ValidationView:
         """Validate the workflow in the body, or else the one named in the path. Reports all problems and cycles."""
         if body is not None and body.document is not None:
-            return build_json_response(await validate(partial(spec_from_json, body.document)))
+            return await validate(partial(spec_from_json, body.document))
         try:
             spec = await plans.get_spec(workflow)
         except UserError as error:
-            return build_json_response(_build_valid_result(build_run_plan(_find_run(daemon, workflow, error))))
-        return build_json_response(await validate(partial(_return_spec, spec)))
+            return _build_valid_result(build_run_plan(_find_run(daemon, workflow, error)))
+        return await validate(partial(_return_spec, spec))
 
 
 def _find_run(daemon: Daemon, run: str, original_error: UserError) -> RunView:

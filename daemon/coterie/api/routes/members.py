@@ -2,13 +2,13 @@
 
 from typing import Annotated
 
-from fastapi import APIRouter
 from pydantic import Field
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from coterie.api import bodies
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.responses import build_json_response
+from coterie.api.routing import Routes
 from coterie.cluster.members import views
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.voters import VotersView
@@ -60,60 +60,55 @@ class LeaveBody(bodies.NoBody):
     reason: bodies.Reason = ""
 
 
-def build_member_router(membership: MembershipService) -> APIRouter:
-    """Create the routes under /v1/members/."""
-    router = APIRouter()
-
-    @router.post("/v1/members/remove", **describe_response(views.RemovalView))
-    async def remove(body: RemovalBody) -> Response:
+def add_member_routes(routes: Routes, membership: MembershipService) -> None:
+    @routes.post("/v1/members/remove")
+    async def remove(body: RemovalBody) -> views.RemovalView:
         """Remove a member, and list the secrets that it had access to."""
-        return build_json_response(await membership.remove(body.member, body.since, body.reason))
+        return await membership.remove(body.member, body.since, body.reason)
 
-    @router.post("/v1/members/replace", **describe_response(views.ReplacementView))
-    async def replace(body: RemovalBody) -> Response:
+    @routes.post("/v1/members/replace")
+    async def replace(body: RemovalBody) -> views.ReplacementView:
         """Remove a member, and create an invitation for a replacement machine."""
-        return build_json_response(await membership.replace(body.member, body.since, body.reason))
+        return await membership.replace(body.member, body.since, body.reason)
 
-    @router.post("/v1/members/roles", **describe_response(views.RolesView))
-    async def set_roles(body: RolesBody) -> Response:
+    @routes.post("/v1/members/roles")
+    async def set_roles(body: RolesBody) -> views.RolesView:
         """Replace the roles of a member."""
-        return build_json_response(await membership.set_roles(body.member, body.roles))
+        return await membership.set_roles(body.member, body.roles)
 
-    @router.post("/v1/members/heir", **describe_response(views.HeirView))
-    async def name_heir(body: MemberBody) -> Response:
+    @routes.post("/v1/members/heir")
+    async def name_heir(body: MemberBody) -> views.HeirView:
         """Make an admin this machine's successor, ranked directly after it."""
-        return build_json_response(await membership.name_successor(body.member))
+        return await membership.name_successor(body.member)
 
-    @router.get("/v1/members/voters", **describe_response(VotersView))
-    async def list_voters() -> Response:
+    @routes.get("/v1/members/voters")
+    async def list_voters() -> VotersView:
         """List the members that make results final and grant protected jobs."""
-        return build_json_response(membership.list_voters())
+        return membership.list_voters()
 
-    @router.post("/v1/members/voters", **describe_response(VotersView))
-    async def set_voters(body: VotersBody) -> Response:
+    @routes.post("/v1/members/voters")
+    async def set_voters(body: VotersBody) -> VotersView:
         """Choose the voters. Responds once they have taken over, or with `pending` if they cannot yet."""
-        return build_json_response(await membership.set_voters(body.voters, body.force))
+        return await membership.set_voters(body.voters, body.force)
 
-    @router.post("/v1/members/drain", **describe_response(views.DrainView))
-    async def drain(body: DrainBody) -> Response:
+    @routes.post("/v1/members/drain")
+    async def drain(body: DrainBody) -> views.DrainView:
         """Drain a machine: it finishes its tasks and claims no new ones. With `keep`, this survives restarts."""
-        return build_json_response(await membership.drain(body.member, body.on, body.keep))
+        return await membership.drain(body.member, body.on, body.keep)
 
-    @router.get("/v1/members/drain", **describe_response(views.DrainView))
-    async def held_by(member: ShortString = "") -> Response:
+    @routes.get("/v1/members/drain")
+    async def held_by(member: ShortString = "") -> views.DrainView:
         """List the tasks that a machine is still running."""
-        return build_json_response(membership.get_drain_status(member))
+        return membership.get_drain_status(member)
 
-    @router.post("/v1/members/recovery", **describe_response(views.RecoveryView))
-    async def make_recovery_key(body: bodies.NoBody) -> Response:
+    @routes.post("/v1/members/recovery")
+    async def make_recovery_key(body: bodies.NoBody) -> views.RecoveryView:
         """Create a recovery key, an invitation that restores admin access if all admins are lost."""
-        return build_json_response(await membership.make_recovery_key())
+        return await membership.make_recovery_key()
 
-    @router.post("/v1/members/leave", **describe_response(views.LeavingView))
-    async def leave(body: LeaveBody) -> Response:
+    @routes.post("/v1/members/leave")
+    async def leave(body: LeaveBody) -> views.LeavingView | Response:
         """Remove this machine from the coterie. The daemon then rejects further requests."""
         response = build_json_response(await membership.leave(body.reason))
         response.background = BackgroundTask(membership.shut_down)
         return response
-
-    return router

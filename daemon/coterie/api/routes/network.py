@@ -4,10 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
-from fastapi import APIRouter
-from starlette.responses import Response
-
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routing import DASHBOARD, Routes
 from coterie.cluster.interface import Daemon
 from coterie.monitoring.health_checks import list_other_members
 from coterie.network.bootstrap.search import BootstrapAttempt, Outcome
@@ -50,21 +47,16 @@ def build_network_view(daemon: Daemon, reporter: NetworkReporter) -> NetworkView
     return NetworkView(build_verdict(report, others, local_peer), report, len(others))
 
 
-def build_network_router(build_view: Callable[[], NetworkView], reporter: NetworkReporter) -> APIRouter:
-    """Create the route /v1/network."""
-    router = APIRouter()
-
-    @router.get("/v1/network", **describe_response(NetworkView))
-    async def network(recheck: bool = False) -> Response:
+def add_network_routes(routes: Routes, build_view: Callable[[], NetworkView], reporter: NetworkReporter) -> None:
+    @routes.get("/v1/network", DASHBOARD)
+    async def network(recheck: bool = False) -> NetworkView:
         """Report whether and how other peers can reach this one, and suggest fixes if they cannot.
 
         With `recheck`, first measure the round-trip times and repeat a failed test, which takes up to two seconds.
         """
         if recheck:
             await reporter.recheck()
-        return build_json_response(build_view())
-
-    return router
+        return build_view()
 
 
 class PeerDiscovery(Protocol):
@@ -100,21 +92,16 @@ class TriesView:
     schema: Literal["coterie.bootstrap/1"] = "coterie.bootstrap/1"
 
 
-def build_bootstrap_router(discovery: PeerDiscovery) -> APIRouter:
-    """Create the routes at /v1/bootstrap."""
-    router = APIRouter()
-
-    @router.get("/v1/bootstrap", **describe_response(TriesView))
-    async def history() -> Response:
+def add_bootstrap_routes(routes: Routes, discovery: PeerDiscovery) -> None:
+    @routes.get("/v1/bootstrap")
+    async def history() -> TriesView:
         """List the recent attempts to discover peers."""
-        return build_json_response(_build_attempts_view(discovery.tries()))
+        return _build_attempts_view(discovery.tries())
 
-    @router.post("/v1/bootstrap", **describe_response(TriesView))
-    async def run() -> Response:
+    @routes.post("/v1/bootstrap")
+    async def run() -> TriesView:
         """Search for missing peers for up to 30 seconds, and return the attempts."""
-        return build_json_response(_build_attempts_view(await discovery.discover_peers()))
-
-    return router
+        return _build_attempts_view(await discovery.discover_peers())
 
 
 def _build_attempts_view(attempts: Iterable[BootstrapAttempt]) -> TriesView:

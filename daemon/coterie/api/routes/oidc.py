@@ -1,10 +1,7 @@
 """The routes that manage the signing of OpenID Connect tokens."""
 
-from fastapi import APIRouter
-from starlette.responses import Response
-
 from coterie.api import bodies
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routing import Routes
 from coterie.formats.request_fields import ShortString
 from coterie.oidc.service import OidcService, OidcView
 
@@ -15,33 +12,28 @@ class SignerBody(bodies.NoBody):
     issuer: ShortString = ""
 
 
-def build_oidc_router(oidc: OidcService) -> APIRouter:
-    """Create the routes under /v1/oidc."""
-    router = APIRouter(prefix="/v1/oidc", tags=["oidc"])
-
-    @router.get("", **describe_response(OidcView))
-    async def describe_oidc() -> Response:
+def add_oidc_routes(routes: Routes, oidc: OidcService) -> None:
+    @routes.get("/v1/oidc", tags=["oidc"])
+    async def describe_oidc() -> OidcView:
         """Return the issuer, the signers' public keys, and the documents that verifiers read."""
-        return build_json_response(oidc.describe())
+        return oidc.describe()
 
-    @router.get("/export", **describe_response(OidcView))
-    async def export_oidc_keys() -> Response:
+    @routes.get("/v1/oidc/export", tags=["oidc"])
+    async def export_oidc_keys() -> OidcView:
         """Catch up with a quorum of the voters, and return the documents that verifiers read."""
-        return build_json_response(await oidc.export())
+        return await oidc.export()
 
-    @router.post("/enable", **describe_response(OidcView))
-    async def enable_oidc(body: SignerBody) -> Response:
+    @routes.post("/v1/oidc/enable", tags=["oidc"])
+    async def enable_oidc(body: SignerBody) -> OidcView:
         """Make this machine a signer."""
-        return build_json_response(await oidc.enable(body.issuer))
+        return await oidc.enable(body.issuer)
 
-    @router.post("/rotate", **describe_response(OidcView))
-    async def rotate_oidc_key() -> Response:
+    @routes.post("/v1/oidc/rotate", tags=["oidc"])
+    async def rotate_oidc_key() -> OidcView:
         """Sign with this machine's next key, and publish another."""
-        return build_json_response(await oidc.rotate())
+        return await oidc.rotate()
 
-    @router.post("/disable", **describe_response(OidcView))
-    async def disable_oidc() -> Response:
+    @routes.post("/v1/oidc/disable", tags=["oidc"])
+    async def disable_oidc() -> OidcView:
         """Delete this machine's keys."""
-        return build_json_response(await oidc.disable())
-
-    return router
+        return await oidc.disable()

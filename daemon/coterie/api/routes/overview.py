@@ -2,12 +2,11 @@
 
 from typing import Annotated, Final, Literal
 
-from fastapi import APIRouter, Query
-from starlette.responses import Response
+from fastapi import Query
 
 from coterie.api.feed import open_feed
-from coterie.api.responses import build_json_response, describe_response
 from coterie.api.routes.insights import add_insight_routes
+from coterie.api.routing import DASHBOARD, LINK, READER, Routes
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview import views
@@ -24,40 +23,36 @@ Attempt = Annotated[int | None, Query(ge=1)]
 Status = Literal["", "queued", "running", "completed", "success", "failure", "cancelled", "skipped"]
 
 
-def build_overview_router(
-    overview: OverviewQueries, daemon: Daemon, executions: ExecutionService | None, triggers: TriggerServices | None
-) -> APIRouter:
-    router = APIRouter()
-    _add_list_routes(router, overview)
-    _add_log_routes(router, overview)
-    add_insight_routes(router, overview)
+def add_overview_routes(
+    routes: Routes,
+    overview: OverviewQueries,
+    daemon: Daemon,
+    executions: ExecutionService | None,
+    triggers: TriggerServices | None,
+) -> None:
+    _add_list_routes(routes, overview)
+    _add_log_routes(routes, overview)
+    add_insight_routes(routes, overview)
 
-    @router.get(
-        "/v1/feed",
-        status_code=200,
-        response_class=StreamResponse,
-        responses={200: {"content": {EVENT_STREAM: {}}}},
-    )
+    @routes.get("/v1/feed", DASHBOARD, LINK, READER, media_type=EVENT_STREAM)
     async def changes() -> StreamResponse:
         """Stream `changes` events, which list the changed runs and executions and flag other changes in the coterie."""
         return StreamResponse(lambda: open_feed(daemon, executions), EVENT_STREAM, {"cache-control": "no-store"})
 
-    @router.get("/v1/repository-summaries", **describe_response(views.RepositorySummariesView))
-    async def repository_summaries() -> Response:
+    @routes.get("/v1/repository-summaries", DASHBOARD, READER)
+    async def repository_summaries() -> views.RepositorySummariesView:
         """Return each repository's default branch status, open pull requests, recent runs and durations."""
         recorded = triggers.repositories.list_repositories() if triggers else ()
-        return build_json_response(await overview.summarize_repositories(recorded))
-
-    return router
+        return await overview.summarize_repositories(recorded)
 
 
-def _add_list_routes(router: APIRouter, overview: OverviewQueries) -> None:
-    @router.get("/v1/now", **describe_response(views.NowView))
-    async def now() -> Response:
+def _add_list_routes(routes: Routes, overview: OverviewQueries) -> None:
+    @routes.get("/v1/now", DASHBOARD)
+    async def now() -> views.NowView:
         """Return the running jobs and their machines, recent failures, and waiting jobs with their reasons."""
-        return build_json_response(await overview.get_snapshot())
+        return await overview.get_snapshot()
 
-    @router.get("/v1/runs", **describe_response(views.RunRowsView))
+    @routes.get("/v1/runs", DASHBOARD, READER)
     async def rows(
         status: Status = "",
         workflow: FilterText = "",
@@ -73,43 +68,43 @@ def _add_list_routes(router: APIRouter, overview: OverviewQueries) -> None:
         until_ms: int | None = None,
         before: FilterText = "",
         limit: Annotated[int, Query(ge=1, le=ROWS_MAX)] = 50,
-    ) -> Response:
+    ) -> views.RunRowsView:
         """List run summaries, newest first. To get the next page, pass the response's `next` as `before`."""
         run_filter = RunFilter(
             status, workflow, branch, tag, text, repository, ref, event, actor, commit, since_ms, until_ms
         )
-        return build_json_response(await overview.list_rows(run_filter, before, limit))
+        return await overview.list_rows(run_filter, before, limit)
 
-    @router.get("/v1/runs/{run}", **describe_response(views.RunRow))
-    async def row(run: str) -> Response:
+    @routes.get("/v1/runs/{run}", DASHBOARD, LINK, READER)
+    async def row(run: str) -> views.RunRow:
         """Return the summary of a run by its ID or a unique ID prefix."""
-        return build_json_response(await overview.get_row(run))
+        return await overview.get_row(run)
 
-    @router.get("/v1/workflows/{run}/explain", **describe_response(views.ExplainView))
-    async def explain(run: str) -> Response:
+    @routes.get("/v1/workflows/{run}/explain", DASHBOARD)
+    async def explain(run: str) -> views.ExplainView:
         """Explain why the jobs of a run are waiting, and what prevents each machine from running them."""
-        return build_json_response(overview.explain(run))
+        return overview.explain(run)
 
 
-def _add_log_routes(router: APIRouter, overview: OverviewQueries) -> None:
-    @router.get("/v1/workflows/{run}/lines/{job:path}", **describe_response(views.LogLinesView))
+def _add_log_routes(routes: Routes, overview: OverviewQueries) -> None:
+    @routes.get("/v1/workflows/{run}/lines/{job:path}", DASHBOARD, LINK, READER)
     async def lines(
         run: str,
         job: str,
         attempt: Attempt = None,
         first: Annotated[int, Query(alias="from")] = 1,
         count: Annotated[int, Query(ge=0, le=LINES_MAX)] = 1000,
-    ) -> Response:
+    ) -> views.LogLinesView:
         """Return a range of lines from a job's log. A negative `from` counts from the end."""
-        return build_json_response(await overview.logs.read_lines(run, job, attempt, first, count))
+        return await overview.logs.read_lines(run, job, attempt, first, count)
 
-    @router.get("/v1/workflows/{run}/search/{job:path}", **describe_response(views.LogMatchesView))
+    @routes.get("/v1/workflows/{run}/search/{job:path}", DASHBOARD, LINK, READER)
     async def search(
         run: str,
         job: str,
         text: Annotated[str, Query(min_length=1, max_length=256)],
         attempt: Attempt = None,
         after: Annotated[int, Query(ge=0)] = 0,
-    ) -> Response:
+    ) -> views.LogMatchesView:
         """Return the numbers of the lines in a job's log that contain `text`, ignoring case."""
-        return build_json_response(await overview.logs.search(run, job, attempt, text, after))
+        return await overview.logs.search(run, job, attempt, text, after)

@@ -7,11 +7,8 @@ The rules of an environment are also shared if its secrets are, or if they name 
 
 from typing import Literal
 
-from fastapi import APIRouter
-from starlette.responses import Response
-
 from coterie.api.bodies import EnvironmentBody, ValueBody
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routing import Routes
 from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
@@ -23,31 +20,35 @@ from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.shared_values import SharedKind
 
 
-def build_value_router(
-    daemon: Daemon, sharing: SharedValueService | None, plural: Literal["secrets", "variables"]
-) -> APIRouter:
+def add_value_routes(
+    routes: Routes, daemon: Daemon, sharing: SharedValueService | None, plural: Literal["secrets", "variables"]
+) -> None:
     """Create the routes that list, set, share and remove secrets or variables. Secret values are write-only."""
-    router = APIRouter(prefix=f"/v1/{plural}", tags=[plural])
+    path = f"/v1/{plural}"
     kind: ValueKind = "secret" if plural == "secrets" else "variable"
 
-    async def list_() -> Response:
+    @routes.get(path, name=f"list {plural}", tags=[plural])
+    async def list_() -> ValuesView:
         """List the secrets or variables that are stored on this machine, followed by the shared ones."""
         shared = sharing.list_values(kind) if sharing else ()
-        return build_json_response(ValuesView((*daemon.get_value_store(plural).list(), *shared)))
+        return ValuesView((*daemon.get_value_store(plural).list(), *shared))
 
-    async def set_(name: str, body: ValueBody) -> Response:
+    @routes.put(path + "/{name}", name=f"set {plural}", tags=[plural])
+    async def set_(name: str, body: ValueBody) -> ValueView:
         """Add or replace a secret or variable. Responds once the change is durable."""
         scope = body.repository, body.environment, name
         if _selects_shared(sharing, body.shared, kind, *scope, is_new=True):
-            return build_json_response(await _require(sharing).set_value(kind, *scope, body.value))
+            return await _require(sharing).set_value(kind, *scope, body.value)
         local = daemon.get_value_store(plural)
-        return build_json_response(local.set(name, body.environment, body.value, body.repository))
+        return local.set(name, body.environment, body.value, body.repository)
 
-    async def share(name: str, environment: str = "", repository: str = "") -> Response:
+    @routes.post(path + "/{name}/share", name=f"share {plural}", tags=[plural])
+    async def share(name: str, environment: str = "", repository: str = "") -> ValueView:
         """Turn a secret or variable that is stored on this machine into a shared one."""
-        return build_json_response(await _require(sharing).share_value(kind, repository, environment, name))
+        return await _require(sharing).share_value(kind, repository, environment, name)
 
-    async def remove(name: str, environment: str = "", repository: str = "", shared: bool | None = None) -> Response:
+    @routes.delete(path + "/{name}", name=f"remove {plural}", tags=[plural])
+    async def remove(name: str, environment: str = "", repository: str = "", shared: bool | None = None) -> ValuesView:
         """Delete a secret or variable, and list the remaining ones."""
         if _selects_shared(sharing, shared, kind, repository, environment, name):
             await _require(sharing).remove(kind, repository, environment, name)
@@ -55,28 +56,18 @@ def build_value_router(
             daemon.get_value_store(plural).remove(name, environment, repository)
         return await list_()
 
-    value, values = describe_response(ValueView), describe_response(ValuesView)
-    router.add_api_route("", list_, methods=["GET"], name=f"list {plural}", **values)
-    router.add_api_route("/{name}", set_, methods=["PUT"], name=f"set {plural}", **value)
-    router.add_api_route("/{name}/share", share, methods=["POST"], name=f"share {plural}", **value)
-    router.add_api_route("/{name}", remove, methods=["DELETE"], name=f"remove {plural}", **values)
-    return router
 
-
-def build_environment_router(
-    daemon: Daemon, sharing: SharedValueService | None, people: PersonActions | None
-) -> APIRouter:
-    """Create the routes under /v1/environments."""
-    router = APIRouter()
-
-    @router.get("/v1/environments", **describe_response(EnvironmentsView))
-    async def environments() -> Response:
+def add_environment_routes(
+    routes: Routes, daemon: Daemon, sharing: SharedValueService | None, people: PersonActions | None
+) -> None:
+    @routes.get("/v1/environments")
+    async def environments() -> EnvironmentsView:
         """List the environments that have protection rules on this machine, followed by those with shared rules."""
         shared = sharing.list_environments() if sharing else ()
-        return build_json_response(EnvironmentsView((*daemon.environments.list(), *shared)))
+        return EnvironmentsView((*daemon.environments.list(), *shared))
 
-    @router.put("/v1/environments/{name}", **describe_response(EnvironmentView))
-    async def set_environment(name: str, body: EnvironmentBody) -> Response:
+    @routes.put("/v1/environments/{name}")
+    async def set_environment(name: str, body: EnvironmentBody) -> EnvironmentView:
         """Replace the rules of an environment. Responds once the change is durable."""
         approvers = await people.resolve_approvers(body.approvers, body.repository) if people else body.approvers
         environment = EnvironmentView(
@@ -88,26 +79,24 @@ def build_environment_router(
             names_people = not body.repository and any(map(name_forge_approver, approvers))
             is_shared = names_people or sharing.should_share_rules(body.repository, name)
         if is_shared:
-            return build_json_response(await _require(sharing).set_environment(environment))
+            return await _require(sharing).set_environment(environment)
         if sharing is not None:
             sharing.require_local_rules_allowed(body.repository, name, environment)
-        return build_json_response(daemon.environments.set(environment))
+        return daemon.environments.set(environment)
 
-    @router.post("/v1/environments/{name}/share", **describe_response(EnvironmentView))
-    async def share_environment(name: str, repository: str = "") -> Response:
+    @routes.post("/v1/environments/{name}/share")
+    async def share_environment(name: str, repository: str = "") -> EnvironmentView:
         """Turn the rules that are stored on this machine into shared ones."""
-        return build_json_response(await _require(sharing).share_environment(repository, name))
+        return await _require(sharing).share_environment(repository, name)
 
-    @router.delete("/v1/environments/{name}", **describe_response(EnvironmentsView))
-    async def remove_environment(name: str, repository: str = "", shared: bool | None = None) -> Response:
+    @routes.delete("/v1/environments/{name}")
+    async def remove_environment(name: str, repository: str = "", shared: bool | None = None) -> EnvironmentsView:
         """Delete the rules of an environment, and list the remaining environments."""
         if _selects_shared(sharing, shared, "environment", repository, name):
             await _require(sharing).remove("environment", repository, name)
         else:
             daemon.environments.remove(name, repository)
         return await environments()
-
-    return router
 
 
 def _selects_shared(

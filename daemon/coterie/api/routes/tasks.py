@@ -5,13 +5,13 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Annotated, Final
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from pydantic_core import to_json
 from starlette.responses import Response
 
 from coterie.api import bodies
 from coterie.api.peer_credentials import PEER_PID
-from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routing import DASHBOARD, Routes
 from coterie.api.streams import StreamResponse
 from coterie.cluster.tasks import views
 from coterie.cluster.tasks.fencing import Caller
@@ -24,44 +24,41 @@ LONG_POLL_S_MAX: Final = 20.0
 Attempt = Annotated[int | None, Query(ge=1, description="The attempt that the worker received from /v1/tasks/next.")]
 
 
-def build_task_router(tasks: TaskService) -> APIRouter:
-    """Create the routes under /v1/tasks."""
-    router = APIRouter()
-    add_submitter_routes(router, lambda: tasks)
-    _add_cancel_route(router, tasks)
-    _add_worker_routes(router, tasks)
-    return router
+def add_task_routes(routes: Routes, tasks: TaskService) -> None:
+    add_submitter_routes(routes, lambda: tasks)
+    _add_cancel_route(routes, tasks)
+    _add_worker_routes(routes, tasks)
 
 
-def add_submitter_routes(router: APIRouter, get_tasks: Callable[[], TaskService | JobTasks]) -> None:
+def add_submitter_routes(routes: Routes, get_tasks: Callable[[], TaskService | JobTasks]) -> None:
     """Add the routes that submit and read tasks. Jobs may use them too."""
 
-    @router.post("/v1/tasks", **describe_response(views.TaskView, 201))
-    async def submit(body: views.TaskRequest) -> Response:
+    @routes.post("/v1/tasks", status=201)
+    async def submit(body: views.TaskRequest) -> views.TaskView:
         """Submit a task for workers. Responds once the task is durable."""
-        return build_json_response(await get_tasks().submit(body), 201)
+        return await get_tasks().submit(body)
 
-    @router.get("/v1/tasks", **describe_response(views.TasksView))
-    async def newest(limit: Annotated[int, Query(ge=1, le=views.TASKS_SHOWN_MAX)] = 50) -> Response:
+    @routes.get("/v1/tasks", DASHBOARD)
+    async def newest(limit: Annotated[int, Query(ge=1, le=views.TASKS_SHOWN_MAX)] = 50) -> views.TasksView:
         """List tasks, newest first, without their input and output."""
-        return build_json_response(views.TasksView(get_tasks().list_recent(limit)))
+        return views.TasksView(get_tasks().list_recent(limit))
 
-    @router.get("/v1/tasks/{task}", **describe_response(views.TaskView))
-    async def show(task: str, wait_s: Annotated[float, Query(ge=0.0, le=LONG_POLL_S_MAX)] = 0.0) -> Response:
+    @routes.get("/v1/tasks/{task}")
+    async def show(task: str, wait_s: Annotated[float, Query(ge=0.0, le=LONG_POLL_S_MAX)] = 0.0) -> views.TaskView:
         """Return a task by ID, unique ID prefix or key, waiting up to `wait_s` seconds for it to finish."""
-        return build_json_response(await get_tasks().show(task, wait_s))
+        return await get_tasks().show(task, wait_s)
 
 
-def _add_cancel_route(router: APIRouter, tasks: TaskService) -> None:
-    @router.post("/v1/tasks/{task}/cancel", **describe_response(views.TaskView))
-    async def cancel(task: str, body: bodies.CancelBody) -> Response:
+def _add_cancel_route(routes: Routes, tasks: TaskService) -> None:
+    @routes.post("/v1/tasks/{task}/cancel")
+    async def cancel(task: str, body: bodies.CancelBody) -> views.TaskView:
         """Cancel a task. Has no effect on a finished task."""
-        return build_json_response(await tasks.cancel(task, body.reason))
+        return await tasks.cancel(task, body.reason)
 
 
-def _add_worker_routes(router: APIRouter, tasks: TaskService) -> None:
-    @router.post("/v1/tasks/next", **describe_response(views.NextTaskView))
-    async def take(body: views.NextRequest) -> Response:
+def _add_worker_routes(routes: Routes, tasks: TaskService) -> None:
+    @routes.post("/v1/tasks/next")
+    async def take(body: views.NextRequest) -> views.NextTaskView | Response:
         """Claim the next task for the calling worker. `task` is null if none is available within `wait_s` seconds."""
         client_pid = PEER_PID.get(os.getpid())
 
@@ -72,21 +69,21 @@ def _add_worker_routes(router: APIRouter, tasks: TaskService) -> None:
 
         return StreamResponse(claim_task, "application/json")
 
-    @router.post("/v1/tasks/{task}/heartbeat", **describe_response(views.TaskView))
-    async def heartbeat(task: str, body: bodies.NoBody, attempt: Attempt = None) -> Response:
+    @routes.post("/v1/tasks/{task}/heartbeat")
+    async def heartbeat(task: str, body: bodies.NoBody, attempt: Attempt = None) -> views.TaskView:
         """Report that the worker is still working on the task. Rejected if the worker no longer holds the task."""
         del body
-        return build_json_response(tasks.heartbeat(task, _identify_caller(attempt)))
+        return tasks.heartbeat(task, _identify_caller(attempt))
 
-    @router.post("/v1/tasks/{task}/complete", **describe_response(views.TaskView))
-    async def complete(task: str, body: bodies.CompleteBody, attempt: Attempt = None) -> Response:
+    @routes.post("/v1/tasks/{task}/complete")
+    async def complete(task: str, body: bodies.CompleteBody, attempt: Attempt = None) -> views.TaskView:
         """Report that the task succeeded. Responds once the result is durable."""
-        return build_json_response(await tasks.complete(task, body.output, _identify_caller(attempt)))
+        return await tasks.complete(task, body.output, _identify_caller(attempt))
 
-    @router.post("/v1/tasks/{task}/fail", **describe_response(views.TaskView))
-    async def fail(task: str, body: bodies.FailBody, attempt: Attempt = None) -> Response:
+    @routes.post("/v1/tasks/{task}/fail")
+    async def fail(task: str, body: bodies.FailBody, attempt: Attempt = None) -> views.TaskView:
         """Report that the task failed. With `retry`, another worker may attempt it."""
-        return build_json_response(await tasks.fail(task, body.reason, body.retry, _identify_caller(attempt)))
+        return await tasks.fail(task, body.reason, body.retry, _identify_caller(attempt))
 
 
 def _identify_caller(attempt: int | None) -> Caller:

@@ -1,10 +1,10 @@
-"""The API routes that run links and signed-in people may use. Every other route is denied.
+"""Serves run links and signed-in people those routes of the API that name them as an audience.
 
 A `{run}` in a path must be the whole ID of a run that the viewer can see. Handlers run inside `restrict_runs`, so the
 lists, counts and histories that they return consist of such runs only.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
@@ -15,13 +15,13 @@ import trio
 from pydantic import TypeAdapter, ValidationError
 from pydantic_core import to_jsonable_python
 from starlette.requests import Request
-from starlette.routing import compile_path
 
 from coterie.api import bodies
 from coterie.api.feed import open_feed
 from coterie.api.guard import Application
 from coterie.api.problems import RequestRejected, format_validation_errors
 from coterie.api.responses import build_json_response
+from coterie.api.routing import LINK, READER, WRITER, Api, Audience, Route
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.overview import OverviewQueries
@@ -29,6 +29,7 @@ from coterie.cluster.requests import RerunRequest, TriggerRequest
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import OutcomesView, OutcomeView, RegistrationsView, RepositoryOperations
+from coterie.dashboard.pages import SESSION_PATH
 from coterie.dashboard.web import link_views
 from coterie.dashboard.web.forge_usage import ForgeUsage
 from coterie.dashboard.web.viewers import Viewer
@@ -87,7 +88,7 @@ class Call:
 
     @property
     def person(self) -> Person:
-        assert self.viewer.person is not None, "only PERSON_ROUTES use it"
+        assert self.viewer.person is not None, "the route is for people"
         return self.viewer.person
 
     def can_see(self, run_id: str | None) -> bool:
@@ -111,16 +112,42 @@ class Call:
 Handler = Callable[[Call], Awaitable[Application]]
 
 
-async def respond(backend: Backend, api: Application, viewer: Viewer, request: Request) -> Application:
+_HANDLERS: Final[dict[tuple[Audience, str], Handler]] = {}
+
+
+def _serves(operation: str, *audiences: Audience) -> Callable[[Handler], Handler]:
+    """Replace the API's response for some audiences. This grants no access: the route must name them too."""
+
+    def register(handle: Handler) -> Handler:
+        _HANDLERS.update({(audience, operation): handle for audience in audiences})
+        return handle
+
+    return register
+
+
+def find_handler(audience: Audience, route: Route) -> Handler | None:
+    """Return the function that responds to a request, or None if it must be denied.
+
+    Only readers get the API's own response by default. It shows more than a link may, and the API would execute a write
+    with the machine's authority.
+    """
+    return _HANDLERS.get((audience, f"{route.method} {route.path}"), _forward if audience is READER else None)
+
+
+async def respond(backend: Backend, api: Api, viewer: Viewer, request: Request) -> Application:
     """Authorize a request, and return its response. Raise NotFound for whatever the viewer cannot see."""
-    for (method, path), handle in (LINK_ROUTES if viewer.person is None else PERSON_ROUTES).items():
-        if method == request.method and (match := _PATTERNS[path].fullmatch(request.scope["path"])):
-            parameters = match.groupdict()
-            call = Call(backend, api, viewer, request, parameters.get("run", ""), parameters.get("job", ""))
-            if "run" in parameters and not call.can_see(call.run):
-                raise NotFound("this run does not exist, has expired, or is not visible to you")
-            return await (_act(handle, call) if method == "POST" else handle(call))
-    raise NotFound("this route is not available here")
+    method, path = request.method, request.scope["path"]
+    if (method, path) == ("GET", SESSION_PATH):
+        return await _get_session(Call(backend, api.app, viewer, request))
+    audience = LINK if viewer.person is None else READER if method == "GET" else WRITER
+    found = api.routes.find(audience, method, path)
+    if found is None or (handle := find_handler(audience, found[0])) is None:
+        raise NotFound("this route is not available here")
+    parameters = found[1]
+    call = Call(backend, api.app, viewer, request, parameters.get("run", ""), parameters.get("job", ""))
+    if "run" in parameters and not call.can_see(call.run):
+        raise NotFound("this run does not exist, has expired, or is not visible to you")
+    return await (_act(handle, call) if audience is WRITER else handle(call))
 
 
 async def _act(handle: Handler, call: Call) -> Application:
@@ -140,6 +167,8 @@ async def _forward(call: Call) -> Application:
     return call.api
 
 
+@_serves("GET /v1/deployments", READER)
+@_serves("GET /v1/timings", READER)
 async def _forward_for_repository(call: Call) -> Application:
     names = {name.lower() for name in call.list_names(call.viewer.readable)}
     if not {name.lower() for name in call.request.query_params.getlist("repository") or [""]} <= names:
@@ -158,19 +187,23 @@ async def _get_session(call: Call) -> Application:
     return build_json_response(document)
 
 
+@_serves("GET /v1/feed", LINK, READER)
 async def _open_feed(call: Call) -> Application:
     return StreamResponse(lambda: open_feed(call.backend.daemon, None, call.can_see), EVENT_STREAM)
 
 
+@_serves("GET /v1/workflows/{run}", LINK)
 async def _get_linked_run(call: Call) -> Application:
     run = call.backend.daemon.run(call.run)
     return build_json_response(link_views.show_run(run, call.backend.links.list_withheld_jobs(run)))
 
 
+@_serves("GET /v1/runs/{run}", LINK)
 async def _get_linked_row(call: Call) -> Application:
     return build_json_response(link_views.show_row(await call.backend.overview.get_row(call.run)))
 
 
+@_serves("GET /v1/workflows/{run}/steps", LINK)
 async def _get_linked_steps(call: Call) -> Application:
     jobs = await call.backend.daemon.fetch_steps(call.run, False)
     withheld = call.backend.links.list_withheld_jobs(call.backend.daemon.run(call.run))
@@ -188,11 +221,14 @@ def _find_linked_job(call: Call) -> str:
     return max(jobs, key=len)
 
 
+@_serves("GET /v1/workflows/{run}/lines/{job:path}", LINK)
+@_serves("GET /v1/workflows/{run}/search/{job:path}", LINK)
 async def _forward_linked_log(call: Call) -> Application:
     _find_linked_job(call)
     return call.api
 
 
+@_serves("GET /v1/workflows/{run}/logs/{job:path}", LINK)
 async def _download_linked_log(call: Call) -> Application:
     daemon, job = call.backend.daemon, _find_linked_job(call)
 
@@ -204,6 +240,7 @@ async def _download_linked_log(call: Call) -> Application:
     return StreamResponse(open_text, "text/plain")
 
 
+@_serves("GET /v1/workflows/{run}", READER)
 async def _get_run(call: Call) -> Application:
     """Return a run without the machines' policies, quotas and ranks, but with the names of those that it mentions."""
     backend, replica = call.backend, call.backend.replica
@@ -225,6 +262,7 @@ async def _get_run(call: Call) -> Application:
     return build_json_response(document | {"machines": {peer: name_of(PeerId(peer)) for peer in peers}})
 
 
+@_serves("GET /v1/repository-summaries", READER)
 async def _summarize_repositories(call: Call) -> Application:
     """The problems of a repository are left out, because they are about machines and their credentials."""
     views = call.backend.repositories.list_repositories()
@@ -252,6 +290,7 @@ async def _find_workflow(call: Call, name: str) -> _Workflow:
     raise NotFound("this workflow does not exist, or you may not start it")
 
 
+@_serves("GET /v1/registrations", READER)
 async def _list_registrations(call: Call) -> Application:
     """Only a poller may store its workflows. If it fails, they are left out until the next one registers them."""
     workflows, deadline = set[str](), trio.current_time() + WORKFLOW_FETCH_S_MAX
@@ -270,11 +309,13 @@ async def _list_registrations(call: Call) -> Application:
     return build_json_response(RegistrationsView(tuple(visible)))
 
 
+@_serves("GET /v1/registrations/inputs", READER)
 async def _get_inputs(call: Call) -> Application:
     await _find_workflow(call, name := call.request.query_params.get("name", ""))
     return build_json_response(await call.backend.registry.fetch_inputs(name))
 
 
+@_serves("POST /v1/triggers", WRITER)
 async def _dispatch(call: Call) -> Application:
     body = await call.read_body(TriggerRequest)
     repository_id, file = await _find_workflow(call, body.workflow)
@@ -285,6 +326,7 @@ async def _dispatch(call: Call) -> Application:
     return build_json_response(OutcomesView((OutcomeView(body.workflow, run, ""),)), HTTPStatus.CREATED)
 
 
+@_serves("POST /v1/workflows/{run}/rerun", WRITER)
 async def _rerun(call: Call) -> Application:
     body = await call.read_body(RerunRequest)
     if body != RerunRequest(body.failed, body.job):
@@ -293,50 +335,14 @@ async def _rerun(call: Call) -> Application:
     return build_json_response({"run": run}, HTTPStatus.CREATED)
 
 
+@_serves("POST /v1/workflows/{run}/cancel", WRITER)
 async def _cancel(call: Call) -> Application:
     await call.backend.people.cancel(call.person, call.run)
     return build_json_response({"run": call.run})
 
 
+@_serves("POST /v1/workflows/{run}/approval", WRITER)
 async def _decide(call: Call) -> Application:
     body = await call.read_body(bodies.ApprovalBody)
     await call.backend.people.decide(call.person, call.run, body.job, reject=body.reject, comment=body.comment)
     return build_json_response({"run": call.run})
-
-
-LINK_ROUTES: Final[Mapping[tuple[str, str], Handler]] = {
-    ("GET", "/session"): _get_session,
-    ("GET", "/v1/feed"): _open_feed,
-    ("GET", "/v1/runs/{run}"): _get_linked_row,
-    ("GET", "/v1/workflows/{run}"): _get_linked_run,
-    ("GET", "/v1/workflows/{run}/steps"): _get_linked_steps,
-    ("GET", "/v1/workflows/{run}/lines/{job:path}"): _forward_linked_log,
-    ("GET", "/v1/workflows/{run}/search/{job:path}"): _forward_linked_log,
-    ("GET", "/v1/workflows/{run}/logs/{job:path}"): _download_linked_log,
-}
-PERSON_ROUTES: Final[Mapping[tuple[str, str], Handler]] = {
-    ("GET", "/session"): _get_session,
-    ("GET", "/v1/feed"): _open_feed,
-    ("GET", "/v1/repository-summaries"): _summarize_repositories,
-    ("GET", "/v1/deployments"): _forward_for_repository,
-    ("GET", "/v1/timings"): _forward_for_repository,
-    ("GET", "/v1/registrations"): _list_registrations,
-    ("GET", "/v1/registrations/inputs"): _get_inputs,
-    ("GET", "/v1/runs"): _forward,
-    ("GET", "/v1/runs/{run}"): _forward,
-    ("GET", "/v1/runs/{run}/tests"): _forward,
-    ("GET", "/v1/runs/{run}/pending-deployments"): _forward,
-    ("GET", "/v1/workflows/{run}"): _get_run,
-    ("GET", "/v1/workflows/{run}/steps"): _forward,
-    ("GET", "/v1/workflows/{run}/artifacts"): _forward,
-    ("GET", "/v1/workflows/{run}/artifacts/{name}"): _forward,
-    ("GET", "/v1/workflows/{run}/lines/{job:path}"): _forward,
-    ("GET", "/v1/workflows/{run}/search/{job:path}"): _forward,
-    ("GET", "/v1/workflows/{run}/logs/{job:path}"): _forward,
-    ("POST", "/v1/triggers"): _dispatch,
-    ("POST", "/v1/workflows/{run}/rerun"): _rerun,
-    ("POST", "/v1/workflows/{run}/cancel"): _cancel,
-    ("POST", "/v1/workflows/{run}/approval"): _decide,
-}
-"""A write is never forwarded, because the control API would act with the machine's authority."""
-_PATTERNS: Final = {path: compile_path(path)[0] for _, path in (*LINK_ROUTES, *PERSON_ROUTES)}

@@ -14,6 +14,7 @@ from starlette.responses import RedirectResponse, Response
 
 from coterie.api.guard import WARNING_HEADER, Application, Message, Receive, RequestGuard, Scope, Send
 from coterie.api.problems import MEDIA_TYPE, RequestRejected, build_problem, encode_problem
+from coterie.api.routing import Api
 from coterie.cluster.overview.run_index import restrict_runs
 from coterie.cluster.runs.links import name_badge
 from coterie.dashboard.dashboard import DashboardServer
@@ -69,7 +70,7 @@ class WebServer:
         self._badges = Badges(backend.overview, backend.repositories)
         self._link_budget, self._person_budget = Budget(), Budget()
 
-    async def run(self, api: Application) -> None:
+    async def run(self, api: Api) -> None:
         """Serve until cancelled. If the address cannot be bound, log a warning and return."""
         host, _, port = self._address.rpartition(":")
         try:
@@ -79,11 +80,11 @@ class WebServer:
             return
         await self.serve(api, listeners)
 
-    async def serve(self, api: Application, listeners: list[trio.SocketListener]) -> None:
+    async def serve(self, api: Api, listeners: list[trio.SocketListener]) -> None:
         """Serve on open listeners until cancelled."""
         await _Listener(self.build_app(api), CONNECTIONS_MAX, CONNECTIONS_MAX).run(listeners)
 
-    def build_app(self, api: Application) -> Application:
+    def build_app(self, api: Api) -> Application:
         guard = RequestGuard(partial(self._serve, api), frozenset(), {}, body_bytes_max=BODY_BYTES_MAX)
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -92,7 +93,7 @@ class WebServer:
 
         return app
 
-    async def _serve(self, api: Application, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _serve(self, api: Api, scope: Scope, receive: Receive, send: Send) -> None:
         request, path, sign_in = Request(scope, receive), scope["path"], self._sign_in
         is_read = request.method in ("GET", "HEAD")
         if not path.startswith(API_PREFIX) and (link := _LINK.search(path)):
@@ -123,7 +124,7 @@ class WebServer:
             request.scope, request.receive, with_headers(send, PAGE_HEADERS)
         )
 
-    async def _serve_link(self, api: Application, request: Request, link: re.Match[str], send: Send) -> None:
+    async def _serve_link(self, api: Api, request: Request, link: re.Match[str], send: Send) -> None:
         """Serve a page or a route below a link. An invalid link does not reveal whether the run exists."""
         run, token, rest = link["run"], link["token"], link["rest"] or ""
 
@@ -173,7 +174,7 @@ class WebServer:
             return None
         return await self._sign_in.permissions.fetch_viewer(person)
 
-    async def _serve_data(self, api: Application, request: Request, authenticate: Authenticate, send: Send) -> None:
+    async def _serve_data(self, api: Api, request: Request, authenticate: Authenticate, send: Send) -> None:
         if (viewer := await authenticate()) is None:
             raise RequestRejected(HTTPStatus.UNAUTHORIZED, "you are not signed in")
         client = viewer.person.id if viewer.person else viewer.linked_run
