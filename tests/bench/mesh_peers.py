@@ -65,7 +65,9 @@ async def run_member(
     listen = NetworkSettings(coterie=coterie, listen=("/ip4/127.0.0.1/tcp/0",))
     async with open_network(key, listen, deliver, make_request_handler(files), is_member) as network:
         async with trio.open_nursery() as nursery:
-            copies = BlobFetcher(files, network, lambda: tuple(replica.state.members), peer.is_alive, UnlimitedQuotas())
+            copies = BlobFetcher(
+                files, network, lambda: tuple(replica.state.members), peer.node.members.is_alive, UnlimitedQuotas()
+            )
             nursery.start_soon(peer.run, network, copies, FakeRunner(), build_launcher(peer, copies))
             yield network
             nursery.cancel_scope.cancel()

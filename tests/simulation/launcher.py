@@ -29,4 +29,4 @@ def prepare_one_job(start: StartWorkflow, replica: Replica) -> Submit | None:
 
 def build_launcher(peer, blob_fetcher, prepare=prepare_one_job) -> TriggerLauncher:
     """Return a launcher that neither copies blobs nor refreshes workflows."""
-    return TriggerLauncher(AutomaticSubmitter(peer, do_nothing), blob_fetcher, prepare, do_nothing)
+    return TriggerLauncher(AutomaticSubmitter(peer.node, do_nothing), blob_fetcher, prepare, do_nothing)

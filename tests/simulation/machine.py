@@ -197,7 +197,12 @@ class Machine:
         )
         self.network = network
         copies = BlobFetcher(
-            self.files, network, lambda: tuple(members.members), peer.is_alive, UnlimitedQuotas(), fetching=downloads
+            self.files,
+            network,
+            lambda: tuple(members.members),
+            peer.node.members.is_alive,
+            UnlimitedQuotas(),
+            fetching=downloads,
         )
         self.blob_fetcher = copies
         runner = FakeRunner(self.name, self.settings.work, self.settings.seed, self._journal, self._medium)
@@ -310,7 +315,7 @@ class Machine:
     async def _submit(self, op: Submit, acknowledged: Callable[[RunId], None]) -> None:
         if self.peer is not None:
             with self._asking():
-                acknowledged(await self.peer.submit(op))
+                acknowledged(await self.peer.node.submit(op))
 
     def register(self, op: Register | Unregister) -> None:
         """Register or unregister a workflow."""
@@ -320,7 +325,7 @@ class Machine:
     async def _register(self, op: Register | Unregister) -> None:
         if self.peer is not None:
             with self._asking():
-                await self.peer.register(op)
+                await self.peer.node.register(op)
 
     def cancel(self, run: RunId) -> None:
         """Cancel a run."""
@@ -330,7 +335,7 @@ class Machine:
     async def _cancel(self, run: RunId) -> None:
         if self.peer is not None:
             with self._asking():
-                await self.peer.cancel(run, "no longer wanted")
+                await self.peer.node.cancel(run, "no longer wanted")
 
     @contextmanager
     def _asking(self) -> Generator[None]:

@@ -150,7 +150,7 @@ class ReportingSwarm:
 
     async def _report(self, machine: Machine, peer: Peer) -> None:
         await trio.sleep(1)
-        await update_notes(peer, build_topic(REPOSITORY.id, POLLERS), {peer.replica.me: READY})
+        await update_notes(peer.node, build_topic(REPOSITORY.id, POLLERS), {peer.replica.me: READY})
         http = httpx.AsyncClient(transport=httpx.MockTransport(partial(self.forge.handle, machine.name)))
         rng = Random(f"{self.swarm.settings.seed}/{machine.name}/api")
         sender = CommitStatusSender(GitHubApi(HOST, None, http, rng=rng.random))
@@ -158,8 +158,8 @@ class ReportingSwarm:
         async def get_sender(_: Commit) -> CommitStatusSender:
             return sender
 
-        duty, tasks = RepositoryDuty(peer, REPOSITORY.id), ClusterSingletonTasks(peer, machine.files)
-        self.reporters[machine.name] = CommitReporter(peer, _Views(peer), duty, tasks, get_sender)
+        duty, tasks = RepositoryDuty(peer.node, REPOSITORY.id), ClusterSingletonTasks(peer, machine.files)
+        self.reporters[machine.name] = CommitReporter(peer.node, _Views(peer), duty, tasks, get_sender)
         await self.reporters[machine.name].run()
 
     @property
@@ -173,7 +173,7 @@ class ReportingSwarm:
     async def add_repository(self) -> None:
         await trio.sleep(2)
         assert self.founder.peer is not None
-        await save_repository(self.founder.peer, REPOSITORY)
+        await save_repository(self.founder.peer.node, REPOSITORY)
         await trio.sleep(13)
 
     def push(self, machines: Iterable[str] = ("founder",)) -> str:

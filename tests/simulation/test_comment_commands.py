@@ -14,7 +14,7 @@ import trio
 from coterie.forge.people import comment_commands
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.forge.sync.added_poller import AddedPoller
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.people import Person
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
@@ -92,7 +92,7 @@ async def _poll_concurrently(world: CommentWorld, patch: pytest.MonkeyPatch) -> 
     """Both pollers record the comment before they hear of each other, although each can reach a quorum."""
     patch.setattr(AddedPoller, "is_leader", lambda *_: True)
     await trio.sleep(POLL_INTERVAL_S)
-    readers, both_have_read, observe = set[str](), trio.Event(), Peer.observe
+    readers, both_have_read, observe = set[str](), trio.Event(), Node.observe
 
     async def observe_together(peer, transitions, *arguments):
         if transitions[0].subject.startswith("comment/"):
@@ -102,7 +102,7 @@ async def _poll_concurrently(world: CommentWorld, patch: pytest.MonkeyPatch) -> 
             await both_have_read.wait()
         return await observe(peer, transitions, *arguments)
 
-    patch.setattr(Peer, "observe", observe_together)
+    patch.setattr(Node, "observe", observe_together)
     world.comment()
     await world.wait_until(both_have_read.is_set)
     await trio.sleep(1)

@@ -121,7 +121,7 @@ async def _return_with_an_old_cursor(world: World) -> None:
     isolate(world, leader, 60)
     assert leader.peer is not None
     for number in range(40):  # its notes get the highest Lamport times
-        await leader.peer.write_notes("busy", {"number": str(number)})
+        await leader.peer.node.write_notes("busy", {"number": str(number)})
     world.forge.push()
     await trio.sleep(8)
     leader.kill()
@@ -466,7 +466,7 @@ def test_an_approval_waits_for_the_confirmation_of_its_request() -> None:
         [request] = leader.replica.runs.all
         assert leader.replica.state.get_confirmation(request) == "pending"
         world.checker.approved_at[head] = 0
-        await decide_approvals(leader.peer, request, None, False, "")
+        await decide_approvals(leader.peer.node, request, None, False, "")
         await world.settle()
 
     assert list_started(simulate(scene, "ci"), "test") == ["v1"]
@@ -480,9 +480,9 @@ def test_an_approval_without_a_quorum_names_the_voters_and_works_later() -> None
         await world.wait_until(lambda: bool(leader.replica.runs.all))
         [request], world.checker.approved_at[head] = leader.replica.runs.all, 0
         with pytest.raises(TryLater, match="unreachable voters"):
-            await decide_approvals(leader.peer, request, None, False, "")
+            await decide_approvals(leader.peer.node, request, None, False, "")
         await trio.sleep(CONFIRMATION_WAIT_S)
-        await decide_approvals(leader.peer, request, None, False, "")
+        await decide_approvals(leader.peer.node, request, None, False, "")
         await trio.sleep(10)
 
     assert list_started(simulate(scene, "ci"), "test") == ["v1"]

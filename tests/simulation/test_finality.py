@@ -61,7 +61,7 @@ async def submit(swarm: Swarm, name: str, *tasks: TaskSpec, **changes: object) -
     for other in swarm.machines:  # so that the plan does not depend on one machine
         plan = swarm.blob(other)
     op: Submit = replace(build_submit(plan, *tasks), **changes)
-    return await peer.submit(op)
+    return await peer.node.submit(op)
 
 
 def look(swarm: Swarm, name: str, id: RunId) -> tuple[Replica, Run]:

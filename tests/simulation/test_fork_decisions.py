@@ -74,7 +74,7 @@ class Dispute:
             request = machine.replica.runs.get(self.request)
             assert machine.peer is not None
             assert request is not None
-            await decide_approvals(machine.peer, request, None, machine is self.rejecter, "")
+            await decide_approvals(machine.peer.node, request, None, machine is self.rejecter, "")
         assert (self.read_decision(self.approver), self.read_decision(self.rejecter)) == ("approved", "rejected")
 
     async def wait_for_run(self) -> None:

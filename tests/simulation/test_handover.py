@@ -148,7 +148,7 @@ def test_the_first_run_of_an_open_pull_request_does_not_deploy_after_its_next_pu
         await trio.sleep(15)
         service, peer = world.daemons["founder"].service, world.swarm.machines["founder"].peer
         [repository] = peer.replica.coterie.repositories
-        await write_modes(peer, repository.id, {"staging.yml": "moved"})
+        await write_modes(peer.node, repository.id, {"staging.yml": "moved"})
         state = await fetch_state(service.sync.starter, await service.subscribe(repository.id))
         notes = await CatchUp(state.workflows, state.actions, state.refs, ["staging.yml"]).start_moved_runs()
         assert notes == ["started staging.yml for pull request #1"]

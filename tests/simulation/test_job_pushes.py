@@ -60,12 +60,14 @@ def test_a_loop_that_rewrites_history_ends_at_a_jobs_push(monkeypatch, event, ru
             pushed.append(forge.names[forge.push(GENERATED, forge.commit(root))])
             await world.wait_until(lambda: len(world.checker.starts) == len(pushed))
             run, commit = peer.replica.runs.get(world.checker.starts[-1].attempt.run), forge.commit(root)
-            guard = loops.LoopGuard(peer, repository.id, "ada", loops.find_detection_time(peer, run), actions.list_runs)
+            guard = loops.LoopGuard(
+                peer.node, repository.id, "ada", loops.find_detection_time(peer.node, run), actions.list_runs
+            )
             try:
                 await push_as_job(world, peer, commit, "accepted", guard)
             except RelayError:
                 refused.append(number)
-            start, end = (format_rfc3339(peer.now().wall_ms + seconds * 1000) for seconds in (0, run_s))
+            start, end = (format_rfc3339(peer.node.now().wall_ms + seconds * 1000) for seconds in (0, run_s))
             times = {"run_started_at": start, "updated_at": end}
             forge.actions_runs[commit] = {"path": "stamp.yml", "event": event, "status": "completed", **times}
             await trio.sleep(8)

@@ -38,7 +38,7 @@ class SimulatedStreams:
             raise Unreachable("not connected")
         [voter] = (machine for machine in self.swarm.machines.values() if machine.peer_id == peer)
         near, far = trio.testing.memory_stream_pair()
-        await ReadBarrier(voter.peer, self).handle_stream(self.swarm.machines[SIGNER].peer_id, far)
+        await ReadBarrier(voter.peer.node, self).handle_stream(self.swarm.machines[SIGNER].peer_id, far)
         await trio.sleep(self.delay_s)
         yield near
 
@@ -57,8 +57,8 @@ class Job:
 
     def build_service(self) -> OidcService:
         machine = self.swarm.machines[SIGNER]
-        barrier = ReadBarrier(machine.peer, SimulatedStreams(self.swarm))
-        return OidcService(machine.peer, KeyFile(self.directory / "keys"), barrier, machine.wall_ms)
+        barrier = ReadBarrier(machine.peer.node, SimulatedStreams(self.swarm))
+        return OidcService(machine.peer.node, KeyFile(self.directory / "keys"), barrier, machine.wall_ms)
 
     async def restore_signer(self, backup: list) -> None:
         machine = self.swarm.machines[SIGNER]
@@ -87,8 +87,10 @@ def simulate(directory: Path, scenario: Callable[[Job], Awaitable[None]], *fault
         await swarm.until(5.0)
         machine = swarm.machines[SIGNER]
         for note in build_notes(machine.peer_id):
-            await machine.peer.write_notes(note.topic, note.entries)
-        run = await machine.peer.submit(plan_run(machine.replica, machine.files, f"on: push\njobs: {{t: {{{job}}}}}"))
+            await machine.peer.node.write_notes(note.topic, note.entries)
+        run = await machine.peer.node.submit(
+            plan_run(machine.replica, machine.files, f"on: push\njobs: {{t: {{{job}}}}}")
+        )
         await swarm.until(RUNNING_S - 1)
         claim = machine.replica.runs.get_task_state(machine.replica.runs.get(run), "t").claim
         running = Job(swarm, directory, SigningRequest(run=run, claim=claim.cid, audience=""))

@@ -86,7 +86,7 @@ ADMINS = (Member("founder"), Member("anna", ADMIN), Member("ben", ADMIN), Member
 async def set_rules(swarm: Swarm, by: str, rules: str) -> None:
     peer = swarm.machines[by].peer
     assert peer is not None
-    await peer.write_notes(RULES_TOPIC, {"prod": rules})
+    await peer.node.write_notes(RULES_TOPIC, {"prod": rules})
 
 
 def read_rules(swarm: Swarm, *names: str) -> set[str]:

@@ -103,7 +103,7 @@ class World:
             inputs, rerun = {"job": str(len(self.jobs) - 1)}, Rerun(previous, 2) if job.is_rerun else None
             op = Submit("ci", job.event, self.swarm.blob("founder"), None, inputs, 3.0, "job", "normal", 0, tasks)
             assert founder.peer is not None
-            previous = await founder.peer.submit(
+            previous = await founder.peer.node.submit(
                 prefer_providers(replace(op, facts=facts, rerun=rerun), founder.replica)
             )
 
@@ -173,7 +173,7 @@ def simulate(patch: pytest.MonkeyPatch, trees=tuple(HISTORIES), seed=0, faults=(
         await swarm.until(5.0)
         founder = swarm.machines["founder"]
         for note in build_notes(founder.peer_id, replace(REPOSITORY, reuse_results="true"))[:2]:
-            await founder.peer.write_notes(note.topic, note.entries)
+            await founder.peer.node.write_notes(note.topic, note.entries)
         async with trio.open_nursery() as nursery:
             for tree in trees:
                 nursery.start_soon(world.play, tree)

@@ -42,7 +42,7 @@ def test_the_end_of_a_run_is_reported_without_waiting_for_the_next_tick() -> Non
         await world.add_repository()
         runs = world.founder.replica.runs
         for count in range(1, 5):
-            with world.founder.peer.changes.watch() as changes:
+            with world.founder.peer.node.changes.watch() as changes:
                 sha = world.push()
                 while sum(map(runs.has_ended, runs.workflow_runs)) < count:
                     await changes.wait()
@@ -166,13 +166,13 @@ def test_nothing_is_discarded_while_the_repository_counts_as_deleted_for_days() 
         world.push()
         await trio.sleep(20)
         assert world.founder.peer is not None
-        await save_repository(world.founder.peer, replace(REPOSITORY, state="deleted"))
+        await save_repository(world.founder.peer.node, replace(REPOSITORY, state="deleted"))
         await trio.sleep(5)
         for machine in swarm.machines.values():
             machine.skew_s += 3 * RECENT_MS / 1000
         await trio.sleep(20)
         world.forge.outages.clear()
-        await save_repository(world.founder.peer, REPOSITORY)
+        await save_repository(world.founder.peer.node, REPOSITORY)
         await world.check_convergence()
         commits = world.reporters[world.find_reporter()]._reconciler.commits
         assert not commits, "old commits are left alone once the forge shows them"
@@ -218,8 +218,8 @@ def test_an_older_member_keeps_reporting_alone_until_it_loses_the_forge() -> Non
 
     async def hold_task(peer: Peer) -> None:
         await trio.sleep(1)
-        await update_notes(peer, topic, {old.peer_id: READY})
-        async with ClusterSingletonTasks(peer, old.files).hold(RepositoryDuty(peer, REPOSITORY.id).name):
+        await update_notes(peer.node, topic, {old.peer_id: READY})
+        async with ClusterSingletonTasks(peer, old.files).hold(RepositoryDuty(peer.node, REPOSITORY.id).name):
             await trio.sleep_forever()
 
     async def scene(_: Swarm) -> None:
@@ -228,7 +228,7 @@ def test_an_older_member_keeps_reporting_alone_until_it_loses_the_forge() -> Non
         await trio.sleep(40)
         assert world.forge.requests == []
         assert old.peer is not None
-        await update_notes(old.peer, topic, {old.peer_id: "cannot reach the forge"})
+        await update_notes(old.peer.node, topic, {old.peer_id: "cannot reach the forge"})
         await world.check_convergence()
 
     old.companions.append(hold_task)
@@ -242,10 +242,10 @@ def test_a_reporter_keeps_older_members_from_reporting() -> None:
     async def scene(_: Swarm) -> None:
         await world.add_repository()
         assert old.peer is not None
-        await update_notes(old.peer, build_topic(REPOSITORY.id, POLLERS), {old.peer_id: READY})
+        await update_notes(old.peer.node, build_topic(REPOSITORY.id, POLLERS), {old.peer_id: READY})
         world.push()
         await world.check_convergence()
-        tasks, name = ClusterSingletonTasks(old.peer, old.files), RepositoryDuty(old.peer, REPOSITORY.id).name
+        tasks, name = ClusterSingletonTasks(old.peer, old.files), RepositoryDuty(old.peer.node, REPOSITORY.id).name
         with trio.move_on_after(20):
             async with tasks.hold(name):
                 pytest.fail("both members report")

@@ -69,10 +69,10 @@ def build_signer(
     wall_ms: Callable[[], int],
 ) -> Signer:
     write_file_durably(directory / "keys", _generate_key_file()[1])
-    values = JobValueResolver(SharedStore(peer.replica, key), peer)
+    values = JobValueResolver(SharedStore(peer.replica, key), peer.node)
     resolver = ClaimResolver(peer.replica, blobs, JobRunner(directory / "work", RunnerSettings()), values)
-    barrier = ReadBarrier(peer, streams)
-    return Signer(peer, KeyFile(directory / "keys"), barrier, resolver, RunPlanCache(blobs), blob_fetcher, wall_ms)
+    barrier = ReadBarrier(peer.node, streams)
+    return Signer(peer.node, KeyFile(directory / "keys"), barrier, resolver, RunPlanCache(blobs), blob_fetcher, wall_ms)
 
 
 def plan_run(replica: Replica, blobs: Blobs, text: str, rules: Rules | None = None, **changes: object) -> Submit:

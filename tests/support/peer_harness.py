@@ -233,7 +233,7 @@ class PeerHarness:
             peer or PeerSettings(),
         )
         self.blob_fetcher = BlobFetcher(
-            self.blobs, self.network, lambda: tuple(members.members), self.peer.is_alive, UnlimitedQuotas()
+            self.blobs, self.network, lambda: tuple(members.members), self.peer.node.members.is_alive, UnlimitedQuotas()
         )
         self.launcher = build_launcher(self.peer, self.blob_fetcher, WorkflowLauncher(self.blobs, self.key).prepare)
 

@@ -28,7 +28,7 @@ def decode_stored_event(data: bytes) -> Event:
 
 async def wait_for_task_status(harness: PeerHarness, run: RunId, task: str = "t") -> str:
     """Wait until the task finishes, and return its status."""
-    with harness.peer.changes.watch() as changes:
+    with harness.peer.node.changes.watch() as changes:
         while (status := get_task_status(harness, run, task)) is None:
             await anext(changes)
         return status

@@ -58,12 +58,12 @@ class RepositoryHarness:
         """Replace the service with one that knows only what is in the clock and on disk."""
         self._settings = replace(self._settings, **settings)
         fetcher = self.node.peer_harness.blob_fetcher
-        automatic = AutomaticSubmitter(self.peer, self._copy_blobs)
-        starter = RunStarter(self.peer, self.registry, automatic, self.node.blobs, self.tmp_path / "commits")
+        automatic = AutomaticSubmitter(self.peer.node, self._copy_blobs)
+        starter = RunStarter(self.peer.node, self.registry, automatic, self.node.blobs, self.tmp_path / "commits")
         self.service = RepositoryService(
             self._settings, starter, fetcher, LocalSingletonTasks(), self._lister, self.environment
         )
-        self.people = PersonActions(self.peer, self.service, self.node.service.rerun_planner)
+        self.people = PersonActions(self.peer.node, self.service, self.node.service.rerun_planner)
         self.service.sync.serve_comments = CommentCommands(self.people).serve
         self._services.append(self.service)
 

@@ -100,7 +100,7 @@ class ServiceHarness:
     @cached_property
     def registry(self) -> WorkflowRegistry:
         member = self.peer_harness
-        return WorkflowRegistry(member.peer, self.blobs, member.blob_fetcher, self.submitter, self.copy_blobs)
+        return WorkflowRegistry(member.peer.node, self.blobs, member.blob_fetcher, self.submitter, self.copy_blobs)
 
     async def copy_blobs(self, blobs) -> None:
         """There is no other member to copy them to."""
@@ -108,7 +108,7 @@ class ServiceHarness:
     async def trigger(self, request: TriggerRequest, dispatcher=None):
         """Send an event to the registered workflows. Only those of polled repositories need a `dispatcher`."""
         member = self.peer_harness
-        manual = ManualTriggers(member.peer, self.registry, self.blobs, member.key, dispatcher)
+        manual = ManualTriggers(member.peer.node, self.registry, self.blobs, member.key, dispatcher)
         return await manual.trigger(request)
 
     async def read_log(

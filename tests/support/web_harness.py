@@ -78,7 +78,7 @@ class WebHarness:
     ) -> None:
         self.node = ServiceHarness(tmp_path, history, number, slots, version=VERSION)
         self.member, self.service = self.node.peer_harness, self.node.service
-        self.links, self.people = RunLinks(self.member.peer, self.member.key, url), FakePeople()
+        self.links, self.people = RunLinks(self.member.peer.node, self.member.key, url), FakePeople()
         self.overview, self.forwarded = OverviewService(self.service), list[str]()
         (tmp_path / "secret").write_text(f"{CLIENT_SECRET}\n")
         client = {"forge": FORGE, "client_id": "client", "client_secret_file": tmp_path / "secret"}
@@ -113,7 +113,7 @@ class WebHarness:
         async with self.member.start():
             if self.member.replica.coterie.repositories.is_poller(self.member.replica.me):
                 for repository in (APP, HIDDEN):
-                    await save_repository(self.member.peer, repository)
+                    await save_repository(self.member.peer.node, repository)
             yield self
 
     def _build_request(self, repository: Repository, branch: str, is_fetched: bool = True, **changes):
@@ -126,7 +126,7 @@ class WebHarness:
     async def push(self, repository: Repository = APP, branch: str = "main", **changes) -> str:
         """Submit a run as a poller does."""
         request, provenance = self._build_request(repository, branch, **changes)
-        return await self.member.peer.submit(await self.node.submitter.build_op(request, None, None, provenance))
+        return await self.member.peer.node.submit(await self.node.submitter.build_op(request, None, None, provenance))
 
     async def register(self, repository: Repository) -> str:
         request, provenance = self._build_request(repository, "main")

@@ -71,9 +71,9 @@ async def test_a_job_gains_nothing_from_a_draft_or_a_scheduled_merge(tmp_path, m
             drafts = [{"tag_name": tag, "draft": True} for tag in ("v1", "v2")]
             ids = [(await job.call_api("POST", f"{API}/releases", draft)).json()["id"] for draft in drafts]
             for update in job.pushes:
-                await record_job_push(harness.peer, view.id, update.ref, update.old or NULL_SHA, update.new)
+                await record_job_push(harness.peer.node, view.id, update.ref, update.old or NULL_SHA, update.new)
             for key, text in job.edits.items():
-                await record_job_edit(harness.peer, view.id, key, text)
+                await record_job_edit(harness.peer.node, view.id, key, text)
             # Gitea treats this push as it does the job's, if that is still in its queue.
             work.git("push", "--quiet", "origin", "+fix:refs/tags/v1")
             assert not gitea.request("GET", f"{API}/releases/{ids[0]}")["draft"]
@@ -166,7 +166,7 @@ async def test_a_moved_workflow_still_runs_after_actions_is_turned_off(tmp_path)
         harness = RepositoryHarness(tmp_path, gitea.get_environment())
         async with harness.start():
             view = await harness.service.add(f"{gitea.url}/acme/app", "", "", None)
-            await write_modes(harness.peer, view.id, {"ci.yml": "moved"})
+            await write_modes(harness.peer.node, view.id, {"ci.yml": "moved"})
             gitea.request("PATCH", API, {"has_actions": False})
             [listed] = gitea.request("GET", f"{API}/actions/workflows")["workflows"]
             assert listed["state"] == "active", "Gitea forgets which workflows were disabled"

@@ -116,7 +116,7 @@ def build_services(
         components.blobs,
         network,
         lambda: tuple(peer.replica.members),
-        peer.is_alive,
+        peer.node.members.is_alive,
         components.quotas,
         components.source_chunks,
         components.downloads,
@@ -129,7 +129,7 @@ def build_services(
         settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, dashboard
     )
     singleton_tasks = ClusterSingletonTasks(peer, components.blobs)
-    links = RunLinks(peer, key, settings.run_links.url)
+    links = RunLinks(peer.node, key, settings.run_links.url)
     details = RunDetails(peer.replica.runs, components.blobs, blob_fetcher, links.get_url)
     explainer = ChangeSummarizer(daemon, peer.replica.members.get_name, details)
     commenter = PullRequestCommenter(peer.replica, explainer, settings.pull_request_comments, links.get_base_url)
@@ -138,22 +138,22 @@ def build_services(
     )
     app = _read_app_key(settings, peer, key)
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
-    queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name, app=app)
+    queues = RunnerQueues(runner_configs, peer.node, daemon.submitter, singleton_tasks, settings.name, app=app)
     copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
     network.streams.register(COPY_SERVICE, copier.handle_stream)
-    registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
-    automatic = AutomaticSubmitter(peer, copier.copy)
-    starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
+    registered = WorkflowRegistry(peer.node, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
+    automatic = AutomaticSubmitter(peer.node, copier.copy)
+    starter = RunStarter(peer.node, registered, automatic, components.blobs, settings.data_dir / "commits")
     repositories = RepositoryService(_build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks)
-    people = PersonActions(peer, repositories, daemon.rerun_planner)
+    people = PersonActions(peer.node, repositories, daemon.rerun_planner)
     repositories.sync.serve_comments = CommentCommands(people).serve
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
-    manual = ManualTriggers(peer, registered, components.blobs, key, repositories.dispatcher)
+    manual = ManualTriggers(peer.node, registered, components.blobs, key, repositories.dispatcher)
     reported_owners = settings.github.owners if settings.github.report else ()
     reporting_settings = ReportingSettings(reported_owners, app, settings.github.commit_comments)
     reporting = CommitReportingService(
         reporting_settings,
-        peer,
+        peer.node,
         daemon,
         singleton_tasks,
         repositories.find_access,
@@ -164,23 +164,23 @@ def build_services(
     )
     repositories.commands.on_access = reporting.retry_now
     plans, relay_dir = RunPlanCache(components.blobs), settings.data_dir / "relay"
-    relay = RelayServer(peer, plans, blob_fetcher, repositories.find_access, relay_dir, app, reporting.budgets)
+    relay = RelayServer(peer.node, plans, blob_fetcher, repositories.find_access, relay_dir, app, reporting.budgets)
     network.streams.register(RELAY_SERVICE, relay.handle_stream)
     notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
-    coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms, partial(find_outages, peer))
+    coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms, partial(find_outages, peer.node))
     for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
         peer.metrics.register(metrics)
-    older_releases = OldReleaseTracker(peer, components.store)
+    older_releases = OldReleaseTracker(peer.node, components.store)
     shared_store = SharedStore(peer.replica, key)
     tasks = TaskService(peer, components.blobs, blob_fetcher)
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
-    paused_jobs = PausedJobs(peer, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
-    job_values, signing_keys = JobValueResolver(shared_store, peer), KeyFile(settings.data_dir / KEY_FILE)
-    barrier = ReadBarrier(peer, network.streams)
+    paused_jobs = PausedJobs(peer.node, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
+    job_values, signing_keys = JobValueResolver(shared_store, peer.node), KeyFile(settings.data_dir / KEY_FILE)
+    barrier = ReadBarrier(peer.node, network.streams)
     network.streams.register(HEADS_SERVICE, barrier.handle_stream)
     claims = ClaimResolver(peer.replica, components.blobs, components.jobs, job_values)
-    signer = Signer(peer, signing_keys, barrier, claims, relay.plans, blob_fetcher, unix_ms)
+    signer = Signer(peer.node, signing_keys, barrier, claims, relay.plans, blob_fetcher, unix_ms)
     network.streams.register(SIGNER_SERVICE, signer.handle_stream)
     find_follower = partial(find_privileged_follower, registered, components.blobs, peer.replica)
     task_services = TaskServices(
@@ -195,7 +195,7 @@ def build_services(
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
     network.streams.register(SHELL_SERVICE, shells.handle_stream)
-    sharing = SharedValueService(peer, shared_store, daemon.values, unix_ms, repositories.watcher.get_bound_names)
+    sharing = SharedValueService(peer.node, shared_store, daemon.values, unix_ms, repositories.watcher.get_bound_names)
     migrations = MigrationService(repositories.commands, sharing, repositories.auditor)
     forge_status = ForgeStatus(repositories, reporting, queues)
     overview, web = OverviewService(daemon), settings.run_links
@@ -208,15 +208,15 @@ def build_services(
             repositories,
             forge_status,
             migrations,
-            AppKeySharing(peer, app),
-            partial(find_outages, peer),
+            AppKeySharing(peer.node, app),
+            partial(find_outages, peer.node),
         ),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,
         audit_log=audit_log,
         tasks=tasks,
-        discovered_runs=DiscoveredRuns(settings.policy.allow, peer, components.blobs, daemon.submitter),
+        discovered_runs=DiscoveredRuns(settings.policy.allow, peer.node, components.blobs, daemon.submitter),
         disk=DiskService(settings.data_dir, inventory, collector),
         overview=overview,
         membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
@@ -226,7 +226,7 @@ def build_services(
         run_links=links,
         serve_web=build_web_server(web, backend).run if web.url else None,
         may_sign_in=(lambda: peer.replica.members.may_vouch(peer.replica.me)) if web.sign_in else None,
-        oidc=OidcService(peer, signing_keys, barrier, unix_ms),
+        oidc=OidcService(peer.node, signing_keys, barrier, unix_ms),
         shells=shells,
         shared_values=sharing,
         people=people,
@@ -245,8 +245,8 @@ def build_services(
         paused_jobs.run,
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
         older_releases.run,
-        SecretResealer(peer, components.blobs, key).run,
-        partial(shared_store.reseal_forever, peer),
+        SecretResealer(peer.node, components.blobs, key).run,
+        partial(shared_store.reseal_forever, peer.node),
         repositories.run,
         repositories.auditor.run,
         queues.run,
@@ -278,10 +278,10 @@ def _build_notifications(
     peer: Peer, summarizer: ChangeSummarizer, singleton_tasks: ClusterSingletonTasks, settings: Settings
 ) -> tuple[NotificationService, PingService]:
     pings = PingService(
-        settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), peer, summarizer
+        settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), peer.node, summarizer
     )
     targets = [entry.to_target() for entry in settings.notify]
-    return NotificationService(targets, peer, summarizer, singleton_tasks, pings=pings.status), pings
+    return NotificationService(targets, peer.node, summarizer, singleton_tasks, pings=pings.status), pings
 
 
 def _build_shared_blobs(
@@ -326,7 +326,7 @@ def _build_spare_preparer(components: DaemonComponents, collector: BlobCollector
 def _build_collector(settings: Settings, components: DaemonComponents, inventory: Inventory) -> BlobCollector:
     return BlobCollector(
         inventory=inventory,
-        changes=components.peer.changes,
+        changes=components.peer.node.changes,
         blobs=components.blobs,
         logs=components.logs,
         quotas=components.quotas,

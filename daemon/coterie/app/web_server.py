@@ -20,7 +20,7 @@ def build_web_server(config: RunLinksConfig, backend: Backend) -> WebServer:
         return WebServer(config.address, backend, None)
     host, links, url = parse_host(config.sign_in.forge, os.environ), backend.links, config.url.lower()
     oauth = OAuthClient(host, config.sign_in.client_id, _read_secret(config.sign_in), url + SIGN_IN_CALLBACK_PATH)
-    sessions = PersonSessions(links.peer, links.key, url, host.name, unix_ms)
+    sessions = PersonSessions(links.node, links.key, url, host.name, unix_ms)
     return WebServer(config.address, backend, SignIn(oauth, sessions, PermissionCache(backend.replica, backend.people)))
 
 

@@ -64,7 +64,7 @@ from coterie_protocols.errors import (
 )
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES
 from coterie_protocols.results import escape_cancel_reason
 from coterie_protocols.scheduling.run import Run, RunStatus
@@ -110,8 +110,8 @@ class DaemonService:
     """Read at startup, because an upgrade changes the installed version while the daemon runs."""
 
     @property
-    def _replica(self) -> Replica:
-        return self.peer.replica
+    def _replica(self) -> ReplicaQueries:
+        return self.peer.node
 
     # -- queries --------------------------------------------------------------------------------------------------
 
@@ -304,7 +304,7 @@ class DaemonService:
         tree = None if source is None else await trio.to_thread.run_sync(self.blobs.put_file, source)
         submit = await self.submitter.build_op(request, tree)
         require_capacity(submit, self._replica)
-        return self.run(await self.peer.submit(submit))
+        return self.run(await self.peer.node.submit(submit))
 
     def _require_submitter(self) -> None:
         if not self._replica.local.may("submit"):
@@ -327,7 +327,7 @@ class DaemonService:
         submit = await self.rerun_planner.build_op(run, request)
         warnings = list_rollback_warnings(run, submit, self._replica.runs)
         require_capacity(submit, self._replica)
-        new_run = self._find_run(await self.peer.submit(submit))
+        new_run = self._find_run(await self.peer.node.submit(submit))
         self.blob_fetcher.prefetch(
             list_reused_blobs(new_run, self._replica.runs), ()
         )  # Keep local copies, as for every run submitted here.
@@ -338,20 +338,20 @@ class DaemonService:
         """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
         run = self._find_run(prefix)
         if not self._replica.runs.has_ended(run):
-            await self.peer.cancel(run.id, escape_cancel_reason(reason))
+            await self.peer.node.cancel(run.id, escape_cancel_reason(reason))
         return self._build_view(run)
 
     async def set_pinned(self, prefix: str, keep: bool) -> KeptRunView:
         """Pin or unpin a run on all members. May raise NotFound or NotAllowed."""
         run = self._find_run(prefix)
         self._require_submitter()
-        await self.peer.write_notes(PINNED_RUNS_TOPIC, {run.id: "kept" if keep else ""})
+        await self.peer.node.write_notes(PINNED_RUNS_TOPIC, {run.id: "kept" if keep else ""})
         return KeptRunView(run.id, keep)
 
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:
         """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""
         run = self._find_run(prefix)
-        await decide_approvals(self.peer, run, job, reject, comment)
+        await decide_approvals(self.peer.node, run, job, reject, comment)
         return self._build_view(run)
 
     @property
@@ -392,7 +392,7 @@ class DaemonService:
     async def verify(self) -> VerifyView:
         """Verify every stored event and blob, and compare the state digests."""
         count, damaged = await verify_blobs(self.blobs, self.blob_fetcher)
-        view = await verify(self._replica, self.store)
+        view = await verify(self.peer.replica, self.store)
         return replace(view, problems=view.problems + damaged, blobs=count, damaged_blobs=len(damaged))
 
     def render_metrics(self) -> bytes:
@@ -410,7 +410,7 @@ class DaemonService:
 
     def watch_changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
         """Watch for changes. The iterator yields the ID of a changed run, or None for any other change."""
-        return self.peer.changes.watch()
+        return self.peer.node.changes.watch()
 
     def stop(self) -> None:
         """Start a graceful shutdown."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 
@@ -28,18 +28,18 @@ class PublishedKey:
     since_ms: int
 
 
-def get_issuer(replica: Replica) -> str:
+def get_issuer(replica: ReplicaQueries) -> str:
     """Return the issuer's URL, or an empty string if no member has ever been a signer."""
     note = replica.coterie.get_notes(OIDC_TOPIC).get(OIDC_ISSUER_KEY)
     return note.text if note else ""
 
 
-def list_signers(replica: Replica) -> list[PeerId]:
+def list_signers(replica: ReplicaQueries) -> list[PeerId]:
     """Return the members that sign tokens. A member that is removed or loses the admin role is no longer one."""
     return [admin for admin in replica.members.find_with_role("admin") if "active" in read_keys(replica, admin)]
 
 
-def read_keys(replica: Replica, member: PeerId) -> dict[str, PublishedKey]:
+def read_keys(replica: ReplicaQueries, member: PeerId) -> dict[str, PublishedKey]:
     """Return the keys that a member has published, by slot."""
     notes = replica.coterie.get_notes(OIDC_TOPIC)
     keys: dict[str, PublishedKey] = {}

@@ -2,8 +2,8 @@
 
 from coterie.source.git.repository_names import build_repository_facts
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
-from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -21,7 +21,7 @@ def find_repository(repositories: RepositoryQueries, git: RunMetadata, member: P
     return repositories.find(matches, member)
 
 
-def mark_dependabot_commit(replica: Replica, repository: Repository, git: RunMetadata) -> RunMetadata:
+def mark_dependabot_commit(replica: ReplicaQueries, repository: Repository, git: RunMetadata) -> RunMetadata:
     """Mark the last commit of one of Dependabot's branches, which a clone may have fetched without that branch."""
     refs = [ref for ref, cursor in replica.coterie.get_notes(repository.cursor_topic).items() if cursor.text == git.sha]
     if not git.sha or git.dependabot_ref or f"refs/heads/{repository.default_branch}" in refs:

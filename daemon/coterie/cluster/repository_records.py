@@ -5,7 +5,7 @@ import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.scheduling.repositories import (
     INDEX_TOPIC,
     NOTE_CHARS_MAX,
@@ -31,30 +31,30 @@ ROUND_PREFIX: Final = "round/"
 """The prefix of the keys in that topic by which relays recognize a loop."""
 
 
-def read_notes(peer: Peer, topic: str) -> dict[str, str]:
-    return {key: note.text for key, note in peer.replica.coterie.get_notes(topic).items()}
+def read_notes(node: Node, topic: str) -> dict[str, str]:
+    return {key: note.text for key, note in node.coterie.get_notes(topic).items()}
 
 
-async def update_notes(peer: Peer, topic: str, notes: Mapping[str, str]) -> None:
+async def update_notes(node: Node, topic: str, notes: Mapping[str, str]) -> None:
     """Write those notes that differ from the recorded ones. Raise UserError on failure."""
-    recorded = read_notes(peer, topic)
+    recorded = read_notes(node, topic)
     notes = {key: text[:NOTE_CHARS_MAX] for key, text in notes.items()}
-    await peer.write_notes(topic, {key: text for key, text in notes.items() if recorded.get(key, "") != text})
+    await node.write_notes(topic, {key: text for key, text in notes.items() if recorded.get(key, "") != text})
 
 
-async def save_repository(peer: Peer, repository: Repository) -> None:
+async def save_repository(node: Node, repository: Repository) -> None:
     """Create or update a repository's record. Raise UserError on failure."""
-    await update_notes(peer, build_topic(repository.id), repository_to_notes(repository))
-    await update_notes(peer, INDEX_TOPIC, {repository.id: repository.bound_name})
+    await update_notes(node, build_topic(repository.id), repository_to_notes(repository))
+    await update_notes(node, INDEX_TOPIC, {repository.id: repository.bound_name})
 
 
-async def delete_repository(peer: Peer, repository_id: str, subjects: Iterable[str] = ()) -> None:
+async def delete_repository(node: Node, repository_id: str, subjects: Iterable[str] = ()) -> None:
     """Delete a repository's record, and its notes about `subjects`. Raise UserError on failure."""
-    if repository := peer.replica.coterie.repositories.get(repository_id):  # its rules still concern its successor
-        await update_notes(peer, build_topic(repository_id, REMOVED), removal_to_notes(repository))
-    await update_notes(peer, INDEX_TOPIC, {repository_id: ""})
+    if repository := node.coterie.repositories.get(repository_id):  # its rules still concern its successor
+        await update_notes(node, build_topic(repository_id, REMOVED), removal_to_notes(repository))
+    await update_notes(node, INDEX_TOPIC, {repository_id: ""})
     for topic in (build_topic(repository_id), *(build_topic(repository_id, subject) for subject in subjects)):
-        await update_notes(peer, topic, dict.fromkeys(read_notes(peer, topic), ""))
+        await update_notes(node, topic, dict.fromkeys(read_notes(node, topic), ""))
 
 
 def build_job_push_key(ref: str, after: str) -> str:
@@ -86,18 +86,18 @@ def build_release_version(release_id: int, state: str) -> str:
     return f"{release_id}-{hashlib.sha256(state.encode(errors='replace')).hexdigest()[:16]}"
 
 
-async def record_job_push(peer: Peer, repository_id: str, ref: str, before: str, after: str) -> None:
+async def record_job_push(node: Node, repository_id: str, ref: str, before: str, after: str) -> None:
     """Record that a job is about to move `ref`, so that the push starts no workflows. Raise UserError on failure.
 
     Call this before the host sees the push. `before` is all zeros for a new ref, and `after` for a deleted one.
     """
-    await peer.write_notes(build_topic(repository_id, JOB_PUSHES), {build_job_push_key(ref, after): before})
+    await node.write_notes(build_topic(repository_id, JOB_PUSHES), {build_job_push_key(ref, after): before})
 
 
-async def record_job_edit(peer: Peer, repository_id: str, key: str, text: str) -> None:
+async def record_job_edit(node: Node, repository_id: str, key: str, text: str) -> None:
     """Record a job's edit through the API, so that it starts no workflows. Raise UserError on failure.
 
     `key` is `NUMBER/NONCE` for a pull request, and `build_job_push_key(ref, NONCE)` for a branch. `text` is
     EDIT_PENDING before the host sees the edit, and then the fingerprints of a pull request's changes, if any.
     """
-    await update_notes(peer, build_topic(repository_id, JOB_PUSHES), {EDIT_PREFIX + key: text})
+    await update_notes(node, build_topic(repository_id, JOB_PUSHES), {EDIT_PREFIX + key: text})

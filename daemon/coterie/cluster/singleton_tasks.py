@@ -136,7 +136,7 @@ class ClusterSingletonTasks:
 
     async def _keep_one_open(self, name: str) -> None:
         """Submit a new task whenever none is open, staggered with the other members."""
-        with self.peer.changes.watch() as changes:
+        with self.peer.node.changes.watch() as changes:
             while True:
                 last_number = self._get_last_finished(name)
                 if last_number is None:
@@ -147,12 +147,12 @@ class ClusterSingletonTasks:
                     await trio.sleep(RETRY_S)
 
     def _list_runs(self, name: str) -> tuple[Run, ...]:
-        return self.peer.replica.runs.find_by_workflow(SINGLETON_TAG_PREFIX + name)
+        return self.peer.node.runs.find_by_workflow(SINGLETON_TAG_PREFIX + name)
 
     def _get_last_finished(self, name: str) -> int | None:
         """Return the sequence number of the last task, 0 if there has been none, or None if a task is unfinished."""
         runs = self._list_runs(name)
-        if not all(map(self.peer.replica.runs.has_ended, runs)):
+        if not all(map(self.peer.node.runs.has_ended, runs)):
             return None
         trigger_keys = (run.origin.trigger_key for run in runs if run.origin is not None)
         return max(
@@ -166,7 +166,7 @@ class ClusterSingletonTasks:
 
     def _get_rank(self, key: str) -> int:
         """Return this peer's rank among the online members for `key`."""
-        replica = self.peer.replica
+        replica = self.peer.node
         online = replica.members.online
         return rank(hashlib.sha256(key.encode()).digest(), online).index(replica.me)
 
@@ -185,7 +185,7 @@ class ClusterSingletonTasks:
             trigger_key=TriggerKey(SINGLETON_TAG_PREFIX + name, str(number)),
         )
         try:
-            await self.peer.submit(op)
+            await self.peer.node.submit(op)
         except UserError as error:
             log.debug("cannot submit singleton task", duty=name, reason=error.message)
             return False

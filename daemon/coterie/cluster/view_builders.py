@@ -35,7 +35,7 @@ from coterie_protocols.clock.people import Person, name_forge_approver
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
 from coterie_protocols.scheduling.reruns import get_run_attempt
@@ -50,7 +50,7 @@ _HIDDEN_ROLES: Final = ("open", "lock")
 
 
 def build_run_view(
-    replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0, trigger: PlannedTrigger | None = None
+    replica: ReplicaQueries, run: Run, steps: Mapping[Cid, str], now: float = 0.0, trigger: PlannedTrigger | None = None
 ) -> RunView:
     """Build the view of a submitted run.
 
@@ -115,7 +115,7 @@ def _build_person_view(person: Person | None, event: Header) -> PersonView | Non
     return PersonView(person.host, person.id, person.login, event.author) if person else None
 
 
-def _find_deciding_person(view: TaskView, replica: Replica, run: Run) -> PersonView | None:
+def _find_deciding_person(view: TaskView, replica: ReplicaQueries, run: Run) -> PersonView | None:
     approval = replica.runs.get_approval(run, view.spec.id)
     done = approval[1] if approval else view.done if get_gate(view.spec) else None
     return _build_person_view(replica.runs.get_vouched_person(done.header, done.op), done.header) if done else None
@@ -125,7 +125,7 @@ def _name_shown_tasks(run: Run) -> dict[str, str]:
     return name_tasks(run, [spec for spec in run.specs.values() if spec.role not in _HIDDEN_ROLES])
 
 
-def _describe_limits(replica: Replica, member: PeerId) -> Mapping[str, str]:
+def _describe_limits(replica: ReplicaQueries, member: PeerId) -> Mapping[str, str]:
     """Describe the limits that a member has reached, by machine."""
     descriptions = {
         peer: format_limits(replica.capacity.get_reached_limits(peer, member, DISK)) for peer in replica.members
@@ -138,25 +138,25 @@ def format_run_command(verb: str, run: Run) -> str:
     return f"coterie {verb} {run.id[:RUN_CHARS_SHOWN]}"
 
 
-def _describe_approval(view: TaskView, replica: Replica, run: Run) -> str:
+def _describe_approval(view: TaskView, replica: ReplicaQueries, run: Run) -> str:
     """Return the approver and comment of an approved job, or an empty string."""
     approval, approver = replica.runs.get_approval(run, view.spec.id), replica.runs.get_approver(run, view.spec.id)
     return f"{name_initiators(replica, [approver])} {approval[1].op.reason}" if approval and approver else ""
 
 
-def _list_gated_environments(view: TaskView, replica: Replica, run: Run) -> tuple[str, ...]:
+def _list_gated_environments(view: TaskView, replica: ReplicaQueries, run: Run) -> tuple[str, ...]:
     approval = replica.runs.get_approval(run, view.spec.id)
     gate = approval[0] if approval else get_gate(view.spec)
     return gate.environments if gate else ()
 
 
-def name_approvers(gate: Gate, replica: Replica) -> list[str]:
+def name_approvers(gate: Gate, replica: ReplicaQueries) -> list[str]:
     """Return the names of the users, teams and remaining members that can approve."""
     remaining = select_remaining_approvers(gate.approvers, replica.members.may)
     return [name_approver(entry, replica.members.get_name) for entry in remaining]
 
 
-def explain_lost_approvers(gate: Gate, replica: Replica, run: Run) -> NotAllowed | None:
+def explain_lost_approvers(gate: Gate, replica: ReplicaQueries, run: Run) -> NotAllowed | None:
     """Return an error if none of a gate's approvers can approve it any longer."""
     if name_approvers(gate, replica):
         return None
@@ -168,7 +168,7 @@ def explain_lost_approvers(gate: Gate, replica: Replica, run: Run) -> NotAllowed
     return NotAllowed(message, f"{NEW_APPROVERS_HINT}, run `{cancel}`, and start a new run (a rerun keeps local rules)")
 
 
-def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
+def _describe_pending_approval(view: TaskView, replica: ReplicaQueries, run: Run) -> tuple[tuple[str, ...], str]:
     """Return the approvers of a task that is waiting only for approval, and a message that names them."""
     gate = get_gate(view.spec) if view.ready else None
     if gate is None:
@@ -183,7 +183,7 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
 
 
 def _build_job_view(
-    view: TaskView, name: str, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float
+    view: TaskView, name: str, replica: ReplicaQueries, run: Run, steps: Mapping[Cid, str], now: float
 ) -> JobView:
     claim, done = view.state.claim, view.done
     concurrency_reason = _describe_concurrency_wait(view, replica, run)
@@ -241,7 +241,7 @@ def _build_job_view(
     )
 
 
-def _describe_retry(attempts: Sequence[AttemptView], replica: Replica) -> str:
+def _describe_retry(attempts: Sequence[AttemptView], replica: ReplicaQueries) -> str:
     """Return why a job is queued again, or an empty string if it has not been attempted."""
     if not attempts:
         return ""
@@ -250,7 +250,7 @@ def _describe_retry(attempts: Sequence[AttemptView], replica: Replica) -> str:
     return f"waiting for a retry; attempt {last.attempt} on {machine}: {last.reason or last.status}"
 
 
-def _describe_concurrency_wait(view: TaskView, replica: Replica, run: Run) -> str:
+def _describe_concurrency_wait(view: TaskView, replica: ReplicaQueries, run: Run) -> str:
     """Return the concurrency group that the job, or the called workflow that it belongs to, is waiting for."""
     is_in_call = view.status is None and (view.spec.callers or view.spec.role == "close")
     needs = run.get_needs(view.spec.id) if is_in_call else ()
@@ -311,7 +311,7 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
 
 
 def build_member_view(
-    replica: Replica,
+    replica: ReplicaQueries,
     peer: PeerId,
     now: float,
     connected: frozenset[PeerId],
@@ -356,7 +356,7 @@ def _build_capacity_view(machine: MachineStatus, reserved: Resources) -> Capacit
     )
 
 
-def build_clock_view(replica: Replica) -> ClockView:
+def build_clock_view(replica: ReplicaQueries) -> ClockView:
     """Build the view of the Merkle clock and the state digest."""
     log = replica.log
     return ClockView(

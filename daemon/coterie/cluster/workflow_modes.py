@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Final, Literal, cast, get_args
 
 from coterie.cluster.repository_records import read_notes, update_notes
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.scheduling.run import Run
@@ -34,8 +34,8 @@ def get_file_name(path: str) -> str:
     return path.rpartition("/")[2]
 
 
-def read_modes(peer: Peer, repository_id: str) -> dict[str, str]:
-    return read_notes(peer, build_topic(repository_id, MODES))
+def read_modes(node: Node, repository_id: str) -> dict[str, str]:
+    return read_notes(node, build_topic(repository_id, MODES))
 
 
 def get_mode(modes: Mapping[str, str], path: str) -> Mode:
@@ -48,22 +48,22 @@ def _runs_here(modes: Mapping[str, str], path: str) -> bool:
     return get_mode(modes, path) in ("run", "moved")
 
 
-def require_running_here(peer: Peer, run: Run) -> None:
+def require_running_here(node: Node, run: Run) -> None:
     """Raise NotAllowed if the forge has had a run's workflow since the run began, and so may have deployed meanwhile.
 
     A pull request's run is exempt, because a branch rule may wait for its result.
     """
-    original = peer.replica.runs.get_original(run)
-    origin, provenance = original.origin, peer.replica.coterie.repositories.get_provenance(original)
+    original = node.runs.get_original(run)
+    origin, provenance = original.origin, node.coterie.repositories.get_provenance(original)
     if origin is None or provenance is None or not provenance.is_fetched or origin.event.startswith("pull_request"):
         return
     file = get_file_name(origin.file[1])
-    if not _runs_here(read_modes(peer, provenance.repository_id), file):
+    if not _runs_here(read_modes(node, provenance.repository_id), file):
         raise NotAllowed(
             f"{file} no longer runs here, so this run could replace a newer deployment",
             "reject or cancel the run, and deploy from the forge",
         )
-    switched = read_notes(peer, build_topic(provenance.repository_id, SWITCHED)).get(file, "")
+    switched = read_notes(node, build_topic(provenance.repository_id, SWITCHED)).get(file, "")
     if run.submission is not None and switched.isdecimal() and run.submission.header.lamport <= int(switched):
         raise NotAllowed(
             f"{file} was left to the forge after this run began, so the run could repeat or replace a deployment",
@@ -71,15 +71,15 @@ def require_running_here(peer: Peer, run: Run) -> None:
         )
 
 
-def list_touched(peer: Peer, repository_id: str) -> list[str]:
+def list_touched(node: Node, repository_id: str) -> list[str]:
     """Return the workflows whose move has begun, and has not been undone."""
-    return [key for key in read_notes(peer, build_topic(repository_id, UNDO)) if "/" not in key]
+    return [key for key in read_notes(node, build_topic(repository_id, UNDO)) if "/" not in key]
 
 
-def list_interrupted(peer: Peer, repository_id: str) -> list[str]:
+def list_interrupted(node: Node, repository_id: str) -> list[str]:
     """Return the workflows whose move or undo has not finished. They may run nowhere."""
-    modes, notes = read_modes(peer, repository_id), read_notes(peer, build_topic(repository_id, UNDO))
-    touched = list_touched(peer, repository_id)
+    modes, notes = read_modes(node, repository_id), read_notes(node, build_topic(repository_id, UNDO))
+    touched = list_touched(node, repository_id)
     return [file for file in touched if get_mode(modes, file) != "moved" or UNFINISHED_PREFIX + file in notes]
 
 
@@ -87,28 +87,28 @@ def compute_digest(modes: Mapping[str, str]) -> str:
     return hashlib.sha256(repr(sorted(modes.items())).encode()).hexdigest()[:16] if modes else ""
 
 
-def require_support(peer: Peer) -> None:
+def require_support(node: Node) -> None:
     """Raise UserError if a member would ignore the modes, and run every workflow."""
-    members = peer.replica.members
+    members = node.members
     if older := members.find_older_than(TRANSITIONS_VERSION):
         names = ", ".join(map(members.get_name, older))
         raise UserError(f"these members have an older release, which runs every workflow: {names}", "upgrade them")
 
 
-async def write_modes(peer: Peer, repository_id: str, modes: Mapping[str, str]) -> None:
+async def write_modes(node: Node, repository_id: str, modes: Mapping[str, str]) -> None:
     """Change the modes of some workflows. An empty mode removes the key. Raise UserError on failure."""
-    before, switched = read_modes(peer, repository_id), dict[str, int]()
+    before, switched = read_modes(node, repository_id), dict[str, int]()
     after = {**before, **modes}
-    for run in peer.replica.runs.unfinished:
+    for run in node.runs.unfinished:
         if run.origin is not None and run.submission is not None and run.origin.repository_id == repository_id:
             file = get_file_name(run.origin.file[1])
             if _runs_here(before, file) != _runs_here(after, file):
                 switched[file] = max(switched.get(file, 0), run.submission.header.lamport)
-    await update_notes(peer, build_topic(repository_id, SWITCHED), {file: str(at) for file, at in switched.items()})
-    await update_notes(peer, build_topic(repository_id, MODES), modes)
+    await update_notes(node, build_topic(repository_id, SWITCHED), {file: str(at) for file, at in switched.items()})
+    await update_notes(node, build_topic(repository_id, MODES), modes)
 
 
-async def acknowledge_modes(peer: Peer, repository_id: str) -> None:
+async def acknowledge_modes(node: Node, repository_id: str) -> None:
     """Record that this member has the current modes, which every later poll applies. May raise UserError."""
-    digest = compute_digest(read_modes(peer, repository_id))
-    await update_notes(peer, build_topic(repository_id, ACKNOWLEDGED), {peer.replica.me: digest})
+    digest = compute_digest(read_modes(node, repository_id))
+    await update_notes(node, build_topic(repository_id, ACKNOWLEDGED), {node.me: digest})

@@ -14,10 +14,10 @@ from coterie.cluster.members.lookup import find_member
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.triggers.polling_views import AppKeyHoldersView
 from coterie.forge.app_key import APP_HOST_HINT, AppKey, parse_app_key
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.shared_values import (
     SECRET_RANDOM_BYTES,
@@ -34,42 +34,40 @@ TOPIC_PREFIX: Final = f"{SHARED_TOPIC_PREFIX}app-keys/"
 class AppKeySharing:
     """Implements `AppKeyOperations`. `app` is the App that this machine uses, if any."""
 
-    peer: Peer
+    node: Node
     app: AppKey | None
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def give(self, member: str, *, is_given: bool) -> AppKeyHoldersView:
-        replica = self.peer.replica
-        if not replica.local.may("admin"):
+        node = self.node
+        if not node.local.may("admin"):
             raise NotAllowed("only an admin can share the App's key", f"use an admin's machine; {LOST_ADMIN_HINT}")
-        recipient = find_member(replica, member, include_former=not is_given)
-        records, record = RecordNotes(replica, TOPIC_PREFIX), _build_record(recipient)
+        recipient = find_member(node, member, include_former=not is_given)
+        records, record = RecordNotes(node, TOPIC_PREFIX), _build_record(recipient)
         async with self._lock:
             if not is_given:
                 if record.id not in records.read_all():
                     hint = "a key in its own settings stays in use; to revoke that one, delete it on GitHub"
                     raise NotFound(f"this machine knows of no key that was given to {member}", hint)
-                await records.delete(record.id, self.peer.write_notes)
+                await records.delete(record.id, self.node.write_notes)
             elif self.app is None:
                 raise UserError(
                     "this machine has no GitHub App", "run `coterie github app`, and then `coterie restart`"
                 )
             elif not self.app.server_url:
                 raise UserError("the settings do not say which host the App belongs to", APP_HOST_HINT)
-            elif not replica.coterie.repositories.is_poller(recipient):
+            elif not node.coterie.repositories.is_poller(recipient):
                 hint = "it needs the role `submit`, and `work` or `admin`; see: coterie peer list"
                 raise NotAllowed(f"{member} cannot poll repositories, so it does not get the App's key", hint)
             else:
                 value = f"{self.app.id} {self.app.server_url}\n{self.app.export_key()}"
                 content, digest = seal_secret(value, [recipient], secrets.token_bytes(SECRET_RANDOM_BYTES))
-                await records.write(replace(record, content=content, digest=digest), self.peer.write_notes)
+                await records.write(replace(record, content=content, digest=digest), self.node.write_notes)
         holders = (PeerId(item.name) for item in records.read_all().values())
-        return AppKeyHoldersView(
-            tuple(sorted(replica.members.get_name(id_) for id_ in holders if id_ in replica.members))
-        )
+        return AppKeyHoldersView(tuple(sorted(node.members.get_name(id_) for id_ in holders if id_ in node.members)))
 
 
-def find_given_key(replica: Replica, key: SigningKey, now_ms: Callable[[], int]) -> AppKey | None:
+def find_given_key(replica: ReplicaQueries, key: SigningKey, now_ms: Callable[[], int]) -> AppKey | None:
     """Return the App whose key an admin has given to this machine, if any. Raise UserError if it is unusable."""
     record = RecordNotes(replica, TOPIC_PREFIX).read_all().get(_build_record(replica.me).id)
     if record is None:

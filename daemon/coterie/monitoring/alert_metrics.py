@@ -14,7 +14,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from coterie.retention.inventory import Inventory
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.cron import find_last_times
 from coterie_protocols.scheduling.registrations import Registration
@@ -30,7 +30,11 @@ class AlertMetrics(Collector):
     """A collector that computes its metrics from the replica on each scrape."""
 
     def __init__(
-        self, replica: Replica, data_dir: Path, wall_ms: Callable[[], int], find_outages: Callable[[], Sized] = tuple
+        self,
+        replica: ReplicaQueries,
+        data_dir: Path,
+        wall_ms: Callable[[], int],
+        find_outages: Callable[[], Sized] = tuple,
     ) -> None:
         self._replica = replica
         self._find_outages = find_outages

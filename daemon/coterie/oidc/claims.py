@@ -22,7 +22,7 @@ from coterie_protocols.clock.ops import Submit
 from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord
@@ -61,7 +61,7 @@ def format_subject(repository: Repository, *context: str) -> str:
     return ":".join(part.replace("%", "%25").replace(":", "%3A") for part in parts)
 
 
-def require_eligible_run(replica: Replica, run: Run) -> Repository:
+def require_eligible_run(replica: ReplicaQueries, run: Run) -> Repository:
     """Return the repository for which a run's jobs can have tokens. Raise NotAllowed if there is none."""
     assert run.submission is not None, "lookups return only submitted runs"
     repositories, op = replica.coterie.repositories, run.submission.op
@@ -85,7 +85,7 @@ def _require_authority(authority: JobAuthority) -> None:
 class ClaimResolver:
     """Evaluates the attempts of any member. `jobs` only builds the contexts of expressions."""
 
-    replica: Replica
+    replica: ReplicaQueries
     blobs: Blobs
     jobs: JobRunner
     values: JobValueResolver

@@ -42,19 +42,19 @@ class IdentityIssuer:
             yield token and replace(token, identity=self._find_obstacle(run) or partial(self.request, run, claim))
 
     def _find_obstacle(self, run_id: RunId) -> str:
-        replica = self.signer.peer.replica
+        node = self.signer.node
         try:
-            if run := replica.runs.get(run_id):
-                require_eligible_run(replica, run)
+            if run := node.runs.get(run_id):
+                require_eligible_run(node, run)
         except NotAllowed as error:
             return error.message
-        return "" if list_signers(replica) else _NO_SIGNER
+        return "" if list_signers(node) else _NO_SIGNER
 
     async def request(self, run: RunId, claim: Cid, audience: str) -> IdentityToken:
         """Return a token from the first signer that provides one. Raise NotAllowed or TryLater on failure."""
-        replica, problems = self.signer.peer.replica, list[str]()
-        request = SigningRequest(run=run, claim=claim, audience=audience, heads=replica.log.heads)
-        for member in sorted(list_signers(replica), key=lambda member: member != replica.me):
+        node, problems = self.signer.node, list[str]()
+        request = SigningRequest(run=run, claim=claim, audience=audience, heads=node.log.heads)
+        for member in sorted(list_signers(node), key=lambda member: member != node.me):
             try:
                 reply = await self._ask(member, request)
             except (Unreachable, trio.BrokenResourceError, trio.TooSlowError) as error:
@@ -64,14 +64,14 @@ class IdentityIssuer:
                 return IdentityToken(reply.token, reply.subject)
             if reply.is_denial:
                 raise NotAllowed(reply.problem)
-            problems.append(f"{replica.members.get_name(member)}: {reply.problem}")
+            problems.append(f"{node.members.get_name(member)}: {reply.problem}")
         raise TryLater(f"no signer can provide one ({'; '.join(problems)})" if problems else _NO_SIGNER)
 
     async def _ask(self, member: PeerId, request: SigningRequest) -> SigningReply:
-        replica = self.signer.peer.replica
-        if member == replica.me:
+        node = self.signer.node
+        if member == node.me:
             return await self.signer.answer(member, request)
-        if not replica.members.is_online(member):
+        if not node.members.is_online(member):
             return SigningReply(problem=f"it is offline; {_UNAVAILABLE_HINT}")
         with trio.fail_after(REPLY_S_MAX):
             async with self.streams.connect(member, SIGNER_SERVICE) as stream:

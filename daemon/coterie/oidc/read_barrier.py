@@ -13,7 +13,7 @@ import trio
 from pydantic import BaseModel
 
 from coterie.forge.relay.handshake import receive_message, send_message
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.network import MemberStreams, Unreachable
 from coterie_protocols.consensus.paxos import has_enough_votes
 from coterie_protocols.errors import TryLater
@@ -39,7 +39,7 @@ class VoterHeads(BaseModel):
 class ReadBarrier:
     """Both sides of the exchange. Every member answers, because any member can become a voter."""
 
-    peer: Peer
+    node: Node
     streams: MemberStreams
 
     async def handle_stream(self, member: PeerId, stream: trio.abc.Stream) -> None:
@@ -47,21 +47,21 @@ class ReadBarrier:
 
     async def wait(self) -> None:
         """Catch up with a quorum. Raise TryLater if none responds in time."""
-        replica = self.peer.replica
+        node = self.node
         restored_by_voter: dict[PeerId, bool] = {}
-        voters = replica.finality.voters
+        voters = node.finality.voters
         with trio.move_on_after(QUORUM_WAIT_S_MAX):
             while True:
                 has_quorum = await self._ask_all(voters, restored_by_voter)
-                if voters != replica.finality.voters:
-                    voters, restored_by_voter = replica.finality.voters, {}
+                if voters != node.finality.voters:
+                    voters, restored_by_voter = node.finality.voters, {}
                 elif has_quorum:
                     return
                 else:  # a voter may be reconnecting, or a removed one is about to be replaced
                     await trio.sleep(_RETRY_S)
         # Without a quorum, the reachable voters abstain too.
-        silent = replica.finality.missing_voters or [voter for voter in voters if voter not in restored_by_voter]
-        missing = ", ".join(map(replica.members.get_name, silent))
+        silent = node.finality.missing_voters or [voter for voter in voters if voter not in restored_by_voter]
+        missing = ", ".join(map(node.members.get_name, silent))
         raise TryLater(f"it cannot reach a quorum of the voters; missing: {missing}", "see: coterie voters list")
 
     async def _ask_all(self, voters: tuple[PeerId, ...], restored_by_voter: dict[PeerId, bool]) -> bool:
@@ -69,7 +69,7 @@ class ReadBarrier:
             with suppress(Unreachable, trio.BrokenResourceError):  # the error names the voters that did not respond
                 reply = await self._request(voter)
                 if not reply.abstains:
-                    await wait_for_events(self.peer, reply.heads)
+                    await wait_for_events(self.node, reply.heads)
                     restored_by_voter[voter] = reply.is_restored
                     if has_enough_votes(voters, restored_by_voter):
                         nursery.cancel_scope.cancel()
@@ -80,20 +80,20 @@ class ReadBarrier:
         return nursery.cancel_scope.cancel_called
 
     async def _request(self, voter: PeerId) -> VoterHeads:
-        if voter == self.peer.replica.me:
+        if voter == self.node.me:
             return self._describe()
         async with self.streams.connect(voter, HEADS_SERVICE) as stream:
             return await receive_message(stream, VoterHeads)
 
     def _describe(self) -> VoterHeads:
-        replica = self.peer.replica
-        is_restored, abstains = replica.finality.is_restored(replica.me), bool(replica.finality.missing_voters)
-        return VoterHeads(heads=replica.log.heads, is_restored=is_restored, abstains=abstains)
+        node = self.node
+        is_restored, abstains = node.finality.is_restored(node.me), bool(node.finality.missing_voters)
+        return VoterHeads(heads=node.log.heads, is_restored=is_restored, abstains=abstains)
 
 
-async def wait_for_events(peer: Peer, events: Collection[Cid]) -> None:
+async def wait_for_events(node: Node, events: Collection[Cid]) -> None:
     """Wait until the events and their ancestors are in the clock. The caller must limit the time."""
-    with peer.changes.watch() as changes:
-        while not peer.replica.log.has_events(events):
+    with node.changes.watch() as changes:
+        while not node.log.has_events(events):
             with trio.move_on_after(_RECHECK_S):
                 await changes.wait()

@@ -18,11 +18,11 @@ from coterie.cluster.oidc_signers import (
     list_signers,
     read_keys,
 )
+from coterie.node.interface import Node
 from coterie.oidc.claims import CLAIM_NAMES, can_have_tokens, format_subject
 from coterie.oidc.keys import ALGORITHM, KeyFile, build_public_pem, build_web_key, get_key_id
 from coterie.oidc.read_barrier import ReadBarrier
 from coterie.oidc.signer import CLOCK_SKEW_S, TOKEN_S
-from coterie.peer.peer import Peer
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
@@ -67,16 +67,16 @@ class OidcView:
 class OidcService:
     """The operations behind `coterie oidc`. They raise UserError. `wall_ms` returns Unix milliseconds."""
 
-    peer: Peer
+    node: Node
     keys: KeyFile
     barrier: ReadBarrier
     wall_ms: Callable[[], int]
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     def describe(self) -> OidcView:
-        replica, published = self.peer.replica, list(self._iter_published())
-        members, issuer = replica.members, get_issuer(replica)
-        repositories = filter(can_have_tokens, replica.coterie.repositories)
+        node, published = self.node, list(self._iter_published())
+        members, issuer = node.members, get_issuer(node)
+        repositories = filter(can_have_tokens, node.coterie.repositories)
         return OidcView(
             issuer=issuer,
             keys=tuple(
@@ -100,14 +100,14 @@ class OidcService:
         """Make this machine a signer, keeping the keys that it has. An empty `issuer` keeps the coterie's."""
         await self._catch_up("no key was changed")
         self._require_admin()
-        issuer = issuer.removesuffix("/") or get_issuer(self.peer.replica)
+        issuer = issuer.removesuffix("/") or get_issuer(self.node)
         if not _ISSUER.fullmatch(issuer) or len(issuer) > NOTE_CHARS_MAX:
             raise UserError(
                 f"the issuer must be an https:// URL of at most {NOTE_CHARS_MAX} characters, without a query",
                 "example: coterie oidc --enable --issuer https://ci.example.org --export DIR",
             )
         async with self._lock:
-            await self.peer.write_notes(OIDC_TOPIC, {OIDC_ISSUER_KEY: issuer})
+            await self.node.write_notes(OIDC_TOPIC, {OIDC_ISSUER_KEY: issuer})
             own, usable = self._read_own(), self.keys.read()
             if lost := [slot for slot in ("active", "next") if own.get(slot) not in usable]:
                 retired = _retire_active(own) if own and "active" in lost else {}
@@ -146,27 +146,27 @@ class OidcService:
             ) from None
 
     async def _withdraw(self) -> None:
-        replica = self.peer.replica
-        if replica.me in list_signers(replica):
-            await self.peer.write_notes(OIDC_TOPIC, build_key_notes(replica.me, dict.fromkeys(KEY_SLOTS, "")))
+        node = self.node
+        if node.me in list_signers(node):
+            await self.node.write_notes(OIDC_TOPIC, build_key_notes(node.me, dict.fromkeys(KEY_SLOTS, "")))
 
     async def _add_key(self) -> str:
         return await trio.to_thread.run_sync(self.keys.add_key)
 
     async def _publish(self, own: dict[str, str], changes: dict[str, str]) -> None:
         """Change public keys in one op. The file has both the old and the new keys until then."""
-        await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, changes))
+        await self.node.write_notes(OIDC_TOPIC, build_key_notes(self.node.me, changes))
         moduli = own | changes
         self.keys.keep_only((moduli["active"], moduli["next"]))
 
     def _read_own(self) -> dict[str, str]:
-        return {slot: modulus for signer, slot, modulus in self._iter_published() if signer == self.peer.replica.me}
+        return {slot: modulus for signer, slot, modulus in self._iter_published() if signer == self.node.me}
 
     def _iter_published(self) -> Iterator[tuple[PeerId, str, str]]:
         """Yield the signer, slot and modulus of each key that verifiers need."""
         expired_before_ms = self.wall_ms() - 1000 * _RETIRED_S
-        for signer in list_signers(self.peer.replica):
-            for slot, key in read_keys(self.peer.replica, signer).items():
+        for signer in list_signers(self.node):
+            for slot, key in read_keys(self.node, signer).items():
                 if slot not in RETIRED_SLOTS or key.since_ms > expired_before_ms:
                     yield signer, slot, key.modulus
 
@@ -183,7 +183,7 @@ class OidcService:
             raise UserError("this machine has lost a key", "run: coterie oidc --enable --export DIR")
 
     def _require_admin(self) -> None:
-        if not self.peer.replica.local.may("admin"):
+        if not self.node.local.may("admin"):
             raise NotAllowed(
                 "only an admin's machine can sign tokens", f"run the command on an admin's machine; {LOST_ADMIN_HINT}"
             )

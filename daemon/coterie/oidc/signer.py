@@ -15,11 +15,11 @@ from pydantic import BaseModel, Field
 
 from coterie.cluster.oidc_signers import get_issuer, list_signers, read_keys
 from coterie.forge.relay.handshake import receive_message, send_message
+from coterie.node.interface import Node
 from coterie.oidc.claims import ClaimResolver, require_eligible_run
 from coterie.oidc.keys import KeyFile
 from coterie.oidc.read_barrier import ReadBarrier, wait_for_events
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer
 from coterie.ports.relay import find_audience_problem
 from coterie.runner.plans import RunPlanCache
 from coterie_protocols.errors import BadMessage, NotAllowed, UserError
@@ -59,7 +59,7 @@ class SigningReply(BaseModel):
 class Signer:
     """The signer of this member. `wall_ms` returns Unix milliseconds."""
 
-    peer: Peer
+    node: Node
     keys: KeyFile
     barrier: ReadBarrier
     resolver: ClaimResolver
@@ -85,38 +85,38 @@ class Signer:
             return SigningReply(problem=f"cannot read the plan: {error}")
 
     async def _sign(self, member: PeerId, request: SigningRequest) -> SigningReply:
-        replica = self.peer.replica
+        node = self.node
         if problem := find_audience_problem(request.audience):
             raise NotAllowed(problem)
-        await wait_for_events(self.peer, request.heads)
+        await wait_for_events(self.node, request.heads)
         run, claim = self._find_attempt(member, request)
-        require_eligible_run(replica, run)  # before this machine downloads anything for the run
-        task = replica.runs.describe_attempt(run, claim)
+        require_eligible_run(node, run)  # before this machine downloads anything for the run
+        task = node.runs.describe_attempt(run, claim)
         outputs = (output.blob for need in task.needs.values() for output in need.kept.values())
         await self.blob_fetcher.require(tuple({task.plan, *outputs}), (task.submitter, member), member=task.submitter)
 
         issued_s = self.wall_ms() // 1000
         await self.barrier.wait()
-        if replica.me not in list_signers(replica):
+        if node.me not in list_signers(node):
             raise UserError("it is no longer a signer")
         planned = self.plans.read(task.plan).submission
         described = self.resolver.resolve(*self._find_attempt(member, request), planned, self.wall_ms())
         claims: dict[str, str | int] = {
             **described,
-            "iss": get_issuer(replica),
+            "iss": get_issuer(node),
             "aud": request.audience or described["aud"],
             "jti": secrets.token_hex(16),
             "iat": issued_s,
             "nbf": issued_s - CLOCK_SKEW_S,
             "exp": issued_s + TOKEN_S,
         }
-        token = self.keys.sign(claims, read_keys(replica, replica.me)["active"].modulus)
+        token = self.keys.sign(claims, read_keys(node, node.me)["active"].modulus)
         details = {name: claims[name] for name in ("sub", "aud", "jti")}
         log.info("signed an OpenID Connect token", run=run.id, task=task.task, member=member, **details)
         return SigningReply(token=token, subject=described["sub"])
 
     def _find_attempt(self, member: PeerId, request: SigningRequest) -> tuple[Run, ClaimRecord]:
-        runs = self.peer.replica.runs
+        runs = self.node.runs
         run = runs.get(request.run)
         claim = run and runs.find_held_claim(run, request.claim, member)
         if not run or not claim:

@@ -7,8 +7,8 @@ from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.formats.commit_ids import COMMIT_ID
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import is_withdrawal
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, is_fork_request
 from coterie_protocols.scheduling.run import Run
@@ -55,13 +55,13 @@ def get_decision(request: Run, runs: RunQueries) -> Decision:
     return "rejected" if runs.has_ended(request) else "pending"
 
 
-def get_decision_to_act_on(request: Run, replica: Replica) -> Decision:
+def get_decision_to_act_on(request: Run, replica: ReplicaQueries) -> Decision:
     """A rejection is pending until it is final, because a concurrent approval may count instead, and needs its runs."""
     decision = get_decision(request, replica.runs)
     return "pending" if decision == "rejected" and replica.finality.get_state(request) == "provisional" else decision
 
 
-def find_rejection(run: Run, replica: Replica, blobs: Blobs | None) -> Run | None:
+def find_rejection(run: Run, replica: ReplicaQueries, blobs: Blobs | None) -> Run | None:
     """Return the rejected request on which a pull request's run or rerun depends. `blobs` must have the run's plan.
 
     Such a run exists if an approver that was cut off approved the commit, and the other decision counts.
@@ -100,7 +100,7 @@ def _is_merged(run: Run, blobs: Blobs) -> bool:
     return isinstance(pull_request, dict) and pull_request.get("merged") is True
 
 
-def find_rerun_refusal(run: Run, replica: Replica, blobs: Blobs | None) -> UserError | None:
+def find_rerun_refusal(run: Run, replica: ReplicaQueries, blobs: Blobs | None) -> UserError | None:
     """Return the error for a rerun that would undo the decision about a fork's commit. See `find_rejection`."""
     if is_fork_request(replica.runs.get_original(run)):
         message = f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun"

@@ -50,7 +50,7 @@ class SubmitterResolver:
 
     async def resolve_all(self, peer: Peer) -> None:
         """Resolve names as members appear, until none is left."""
-        with peer.changes.watch() as changes:
+        with peer.node.changes.watch() as changes:
             while self._list_unresolved(peer.replica):
                 if self._resolve_unique(peer.replica):
                     await peer.deliver(PolicyChanged(self.policy))

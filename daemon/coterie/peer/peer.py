@@ -13,6 +13,7 @@ from typing import Final, assert_never
 import structlog
 import trio
 
+from coterie.node.interface import Node
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.blob_watcher import BlobWatcher
 from coterie.peer.event_streams import EventStreams
@@ -28,11 +29,8 @@ from coterie.ports.blobs import Blobs
 from coterie.ports.events import SignatureVerifier, Store
 from coterie.ports.network import Network
 from coterie.ports.tasks import Launcher, Logs, Runner
-from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
-from coterie_protocols.clock.people import Person
-from coterie_protocols.clock.transitions import Transition
+from coterie_protocols.clock.ops import Claim, Role
 from coterie_protocols.effects import (
     Broadcast,
     DiscardStagedEvents,
@@ -70,26 +68,18 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import (
-    ApprovalDecided,
     DeadlineReached,
     DrainRequested,
     Instant,
-    NoteWritten,
     RecoveryKeyCreated,
-    RegistrationChanged,
     RemovalRequested,
     RoleChangeRequested,
-    RunCancelled,
-    RunSubmitted,
     ShutdownStarted,
     Stimulus,
     SuccessorChosen,
-    TransitionsObserved,
     VotersChosen,
 )
 
-NOTES_PER_OP_MAX: Final = 64
-"""The number of notes per op, limited so that the op fits in an event."""
 BOOT_TIME_KEY: Final = "boot-ms"
 CLOCK_LEAD_KEY: Final = "clock-lead-ms"
 CLOCK_LEAD_CHANGE_MS_MIN: Final = 1000
@@ -133,8 +123,6 @@ class Peer:
         unfinished: UnfinishedTasks | None = None,
     ) -> None:
         self.replica = replica
-        self.changes = ChangeNotifier[RunId | None]()
-        """The IDs of runs as they change. None indicates a change to members, their liveness or the clock."""
         self.metrics = Metrics(version("coterie"), replica.me)
         self._store = store
         replica.persistence.restore_group_key(bytes.fromhex(store.get_metadata(GROUP_KEY_METADATA_KEY) or ""))
@@ -144,6 +132,8 @@ class Peer:
         self._settings = settings
         self._inbox = Inbox(settings.inbox_max, verifier)
         self._requests = PendingRequests(self.deliver, settings.answer_timeout_s)
+        self.node = Node(replica, self.now, self._requests.request, self.deliver, partial(compress_plan, blobs))
+        """The part of this peer that the rest of the daemon uses."""
         self._event_streams = EventStreams(store, replica)
         self.workers = WorkerTasks(replica, blobs, self._requests.request, self.deliver)
         self._tasks = RunningTasks(
@@ -152,7 +142,7 @@ class Peer:
             logs,
             wall_ms,
             self.metrics,
-            self.changes,
+            self.node.changes,
             self.deliver,
             self._get_name,
             self.workers,
@@ -183,10 +173,6 @@ class Peer:
     def now(self) -> Instant:
         """Return the current monotonic and wall-clock time."""
         return Instant(trio.current_time(), self._wall_ms())
-
-    def is_alive(self, other: PeerId) -> bool:
-        """Return whether a peer is considered online, even if it is not connected."""
-        return self.replica.members.is_alive(other)
 
     def _get_name(self, peer: PeerId) -> str:
         return "this machine" if peer == self.replica.me else self.replica.members.get_name(peer)
@@ -341,7 +327,7 @@ class Peer:
             case ViewChanged():
                 self._tasks.forward_cancellations(effect.run, self._runner)
                 self._tasks.stop_refused()
-                self.changes.notify(effect.run)
+                self.node.changes.notify(effect.run)
             case _:
                 assert_never(effect)
 
@@ -380,49 +366,7 @@ class Peer:
         if not (effect.is_voluntary and self._requests.has_pending):
             self.removed.set()
 
-    # -- requests -------------------------------------------------------------------------------------------------
-
-    async def submit(self, op: Submit) -> RunId:
-        """Submit a run and return its ID once it is durable. Raise UserError on failure."""
-        inline_plan = self._compress_plan(op)
-        run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op, inline_plan))
-        assert run is not None, "a submitted run has an ID"
-        return run
-
-    def _compress_plan(self, op: Submit) -> bytes:
-        return compress_plan(self._tasks.blobs, op.plan) if len(self.replica.members) > 1 else b""
-
-    async def observe(
-        self, transitions: Sequence[Transition], runs: Sequence[Submit] = (), note: Note | None = None
-    ) -> RunId | None:
-        """Record transitions with their runs, and return the first run once all is durable.
-
-        Raise OutdatedTransition if another member was faster, and UserError if a run is refused.
-        """
-        plan = self._compress_plan(runs[0]) if runs else b""
-        return await self._requests.request(
-            lambda request_id: TransitionsObserved(request_id, tuple(transitions), tuple(runs), note, plan)
-        )
-
-    async def cancel(self, run: RunId, reason: str, person: Person | None = None) -> RunId:
-        """Request the cancellation of a run. Raise UserError on failure."""
-        await self._requests.request(lambda request_id: RunCancelled(request_id, run, reason, person))
-        return run
-
-    async def decide(self, run: RunId, task: str, reject: bool, comment: str, person: Person | None = None) -> None:
-        """Approve a task that is waiting for approval, or fail it if `reject` is true. Raise UserError on failure."""
-        await self._requests.request(lambda request_id: ApprovalDecided(request_id, run, task, reject, comment, person))
-
-    async def register(self, op: Register | Unregister) -> None:
-        """Register or unregister a workflow, and return once that is durable. Raise UserError on failure."""
-        await self._requests.request(lambda request_id: RegistrationChanged(request_id, op))
-
-    async def write_notes(self, topic: str, notes: Mapping[str, str]) -> None:
-        """Write replicated notes under a topic, and return once they are durable. Raise UserError on failure."""
-        keys = list(notes)
-        for start in range(0, len(keys), NOTES_PER_OP_MAX):
-            note = Note(topic, {key: notes[key] for key in keys[start : start + NOTES_PER_OP_MAX]})
-            await self._requests.request(partial(NoteWritten, note=note))
+    # -- membership -----------------------------------------------------------------------------------------------
 
     async def remove(self, member: PeerId, since: Cid | None, reason: str) -> None:
         """Remove a member, which may be this machine. Raise UserError on failure."""

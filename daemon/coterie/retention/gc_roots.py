@@ -8,14 +8,14 @@ import trio
 from coterie_protocols.clock.ops import RunId, get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 
 RUNS_PER_CHECKPOINT: Final = 200
 """The number of runs to inspect (in a few milliseconds) before yielding to other tasks."""
 
 
-async def find_required_blobs(replica: Replica) -> set[Cid]:
+async def find_required_blobs(replica: ReplicaQueries) -> set[Cid]:
     """Return the blobs that must be retained. Blobs used after the scan starts are protected by the grace period."""
     required = {
         blob
@@ -31,13 +31,13 @@ async def find_required_blobs(replica: Replica) -> set[Cid]:
     return required
 
 
-def list_pinned_runs(replica: Replica) -> list[Run]:
+def list_pinned_runs(replica: ReplicaQueries) -> list[Run]:
     """Return the pinned runs that are known to this peer."""
     runs = [replica.runs.get(RunId(id_)) for id_ in replica.coterie.get_notes(PINNED_RUNS_TOPIC)]
     return [run for run in runs if run is not None]
 
 
-def iter_run_blobs(run: Run, replica: Replica) -> Iterator[Cid]:
+def iter_run_blobs(run: Run, replica: ReplicaQueries) -> Iterator[Cid]:
     """Yield a run's plan and source tree, and the logs, artifacts and step records that it has produced so far."""
     if run.submission is not None:
         yield from get_referenced_blobs(run.submission.op)

@@ -16,7 +16,7 @@ from coterie.runner.containers.image_space import ImageSpace
 from coterie.runner.spares import Spares
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 REMEDY: Final = (
     "run `coterie disk free` to apply the retention limits to them, or set `keep: all` to keep everything indefinitely"
@@ -80,7 +80,7 @@ class Inventory:
     space, and `clock_bytes` returns the size of the clock.
     """
 
-    replica: Replica
+    replica: ReplicaQueries
     store: Store
     blobs: InventoryBlobs
     sources: Callable[[], set[Cid]]

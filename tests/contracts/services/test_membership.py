@@ -26,7 +26,7 @@ async def membership(harness: ServiceHarness | None, tmp_path: Path) -> Service:
     if harness is None:
         return FakeMembership()
     peer_harness = harness.peer_harness
-    older_releases = OldReleaseTracker(peer_harness.peer, peer_harness.store)
+    older_releases = OldReleaseTracker(peer_harness.peer.node, peer_harness.store)
     return MembershipService(
         peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite, older_releases
     )

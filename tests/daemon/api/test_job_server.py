@@ -25,8 +25,8 @@ JOB = JobIdentity("run", ("alice",), lambda text: False)
 
 def make_service(submitters: tuple[str, ...] = ("alice", "machine")) -> Mock:
     service = Mock(submit=AsyncMock(return_value=Mock(parent_run=JOB.run)), list_recent=Mock(return_value=()))
-    service.peer.replica.me = "machine"
-    service.peer.replica.members = Mock(may=lambda peer, role: peer in submitters, get_name=str)
+    service.peer.node.me = "machine"
+    service.peer.node.members = Mock(may=lambda peer, role: peer in submitters, get_name=str)
     return service
 
 

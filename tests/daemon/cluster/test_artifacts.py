@@ -160,6 +160,6 @@ async def test_only_trusted_jobs_read_across_repositories_even_if_an_older_polle
         git = RunMetadata(sha="a" * 40, origin="git.example.org/acme/app", ref="refs/heads/update", actor=actor)
         provenance = Provenance("app-id", "gitea", is_fetched=True)
         op = await harness.submitter.build_op(replace(REQUEST, git=git), None, provenance=provenance)
-        await peer.submit(replace(op, facts=replace(op.facts, untrusted="")))
+        await peer.node.submit(replace(op, facts=replace(op.facts, untrusted="")))
         await runner.wait_until_started(2)
         assert len(runner.stores["build"].list_run_artifacts(run)) == count

@@ -32,7 +32,7 @@ async def test_a_dispatch_and_its_rerun_count_as_their_requesters(tmp_path: Path
     async with Team(tmp_path).start(ADMIN) as admin:
         service, runs = admin.harness.service, admin.harness.peer_harness.replica.runs
         dispatched, claimed_by_a_client = await admin.submit(request, FETCHED), await admin.submit(request)
-        await service.peer.cancel(dispatched, "")
+        await service.peer.node.cancel(dispatched, "")
         rerun = (await service.rerun(dispatched, RerunRequest())).run
         for run, is_requested in ((dispatched, True), (rerun, True), (claimed_by_a_client, False)):
             op = runs.get(run).submission.op
@@ -51,7 +51,7 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
         service = admin.harness.service
         admin.receive_announcement(SUBMITTER, ALLOW_ALL, VERSION)
         admin.receive_announcement(WORKER, ALLOW_ALL, version)
-        await save_repository(service.peer, APP)
+        await save_repository(service.peer.node, APP)
         fork = service.run(await admin.submit(replace(PUSH, event="pull_request"), replace(FETCHED, is_fork=True)))
         assert service.run(await admin.submit(provenance=FETCHED)).warnings == ()
         checks = [check.value for check in HealthChecks(service).run_checks().checks if check.name == "untrusted code"]
@@ -105,7 +105,7 @@ async def test_a_pull_request_that_an_older_member_started_has_the_warning(
     team = Team(tmp_path)
     team.version = FINALITY_VERSION
     async with team.start(WORKER) as older:  # its facts would not reveal that the author is Dependabot
-        await save_repository(older.harness.service.peer, APP)
+        await save_repository(older.harness.service.peer.node, APP)
         run = await older.submit(replace(PUSH, event="pull_request"), FETCHED)
     team.version = VERSION
     async with team.start(ADMIN) as admin:
@@ -122,7 +122,7 @@ async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
     team = Team(tmp_path)
     team.version = VERSION
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         await admin.shared.set_value("secret", APP.name, "", "token", "shared")
         first = await poll(admin, replace(PLAIN, text=PUSH.text) if change == "environment" else PLAIN)
         op = admin.harness.peer_harness.replica.runs.get(first).submission.op
@@ -136,7 +136,7 @@ async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
         else:  # as a modified release could
             excused = tuple(replace(task, continue_on_error=True) for task in op.tasks)
             forged = replace(op, source=op.plan) if change == "source" else replace(op, tasks=excused)
-            rerun = await service.peer.submit(replace(forged, trigger_key=None, rerun=Rerun(first, 2)))
+            rerun = await service.peer.node.submit(replace(forged, trigger_key=None, rerun=Rerun(first, 2)))
         await service.cancel(rerun, "")
         replica = submitter.harness.peer_harness.replica
         plan = submitter.harness.blobs.read_bytes(replica.runs.get(RunId(rerun)).submission.op.plan)
@@ -158,8 +158,8 @@ async def test_dependabots_commit_is_recognized_in_a_clone_without_its_branch(
     cursors = {"refs/heads/dependabot/pip/trio": SHA, "refs/heads/main": SHA if is_merged else "f" * 40}
     async with Team(tmp_path).start(ADMIN) as admin:
         service = admin.harness.service
-        await save_repository(service.peer, replace(APP, default_branch="main"))
-        await service.peer.write_notes(APP.cursor_topic, cursors)
+        await save_repository(service.peer.node, replace(APP, default_branch="main"))
+        await service.peer.node.write_notes(APP.cursor_topic, cursors)
         assert ("Dependabot" in service.run(await admin.submit(PLAIN)).authority) != is_merged
         assert "Dependabot" not in service.run(await admin.submit(replace(PLAIN, git=PUSH.git))).authority
 
@@ -183,14 +183,16 @@ async def test_a_rejected_fork_cannot_turn_green_through_a_rerun(tmp_path: Path,
     trigger = TriggerKey(f"{APP.id}/{APPROVAL_FILE}", f"pull_request/1/{SHA}")
     async with Team(tmp_path).start(ADMIN) as admin:
         service, replica = admin.harness.service, admin.harness.peer_harness.replica
-        await save_repository(service.peer, APP)
+        await save_repository(service.peer.node, APP)
         request = replace(PLAIN, file=APPROVAL_FILE, event="pull_request")
         op = await admin.harness.submitter.build_op(request, None, trigger, FETCHED)
-        first = await service.peer.submit(op)
+        first = await service.peer.node.submit(op)
         await service.cancel(first, "")
         with pytest.raises(UserError, match="cannot be rerun"):
             await service.rerun(first, RerunRequest())
-        await service.peer.submit(replace(op, trigger_key=None, rerun=Rerun(first, 2)))  # as an older release would
+        await service.peer.node.submit(
+            replace(op, trigger_key=None, rerun=Rerun(first, 2))
+        )  # as an older release would
         queries = replica.runs, replica.coterie.repositories
         assert [run.id for run in list_commit_runs(find_commit(replica.runs.get(first), *queries), *queries)] == [first]
 
@@ -208,7 +210,7 @@ async def test_a_workflow_run_knows_the_author_of_dependabots_pull_request(
 ) -> None:
     payload = {"pull_request": {"number": 1, "user": {"login": author}, "head": {"ref": "deps", "sha": SHA}}}
     async with Team(tmp_path).start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         run = await admin.submit(replace(PUSH, event="pull_request", payload=payload), FETCHED)
         runs = admin.harness.peer_harness.replica.runs
         event = build_workflow_run_event("requested", runs.get(run), admin.read_plan(run), runs)

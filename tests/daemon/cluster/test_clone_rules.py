@@ -34,7 +34,7 @@ async def test_rules_for_a_clone_and_a_shared_secret_exclude_each_other_in_any_o
         return pytest.raises(UserError, match=f"in pushes to {APP.name}") if is_refused else nullcontext()
 
     async with Team(tmp_path).start(ADMIN) as admin:
-        await save_repository(admin.shared.peer, APP)
+        await save_repository(admin.shared.node, APP)
         shared, local = admin.shared, admin.shared.local.environments
         local.set("prod", str(directory), EnvironmentRules(("main",)))
         with expect():
@@ -79,9 +79,9 @@ async def test_local_rules_and_a_shared_secret_of_a_watched_directory_exclude_ea
     scope = scope.format(directory=tmp_path)
     rules = EnvironmentView("prod", scope, (), (), (), protected=True)
     async with Team(tmp_path).start(ADMIN) as admin:
-        shared, local, me = admin.shared, admin.shared.local.environments, admin.shared.peer.replica.me
+        shared, local, me = admin.shared, admin.shared.local.environments, admin.shared.node.me
         id_ = derive_watched_id(me, str(tmp_path))
-        await save_repository(shared.peer, Repository(id_, "acme/tool", "watched", "directory", "acme/tool", member=me))
+        await save_repository(shared.node, Repository(id_, "acme/tool", "watched", "directory", "acme/tool", member=me))
         advice = f"environment set prod --repository {id_} --shared"
         local.set("prod", scope, EnvironmentRules(protected=True))
         with pytest.raises(UserError) as refusal:
@@ -106,10 +106,10 @@ async def test_removing_a_repository_and_adding_it_again_separates_no_secret_fro
     rules = EnvironmentView("prod", APP.name, ("main",), (), ())
     async with Team(tmp_path).start(ADMIN) as admin:
         shared = admin.shared
-        await save_repository(shared.peer, APP)
+        await save_repository(shared.node, APP)
         await shared.set_value("secret", APP.name, "prod", "KEY", "value")
-        await delete_repository(shared.peer, APP.id)
+        await delete_repository(shared.node, APP.id)
         with pytest.raises(UserError, match="once it is added again"):
             shared.require_local_rules_allowed(APP.name, "prod", rules)
-        await save_repository(shared.peer, replace(APP, id="recreated"))  # the old ID cannot return
+        await save_repository(shared.node, replace(APP, id="recreated"))  # the old ID cannot return
         shared.require_local_rules_allowed(APP.name, "prod", rules)

@@ -50,7 +50,7 @@ async def team(tmp_path: Path) -> Team:
         async with team.start(number):
             await trio.testing.wait_all_tasks_blocked()
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
     return team
 
 
@@ -61,7 +61,7 @@ def get_op(harness: ServiceHarness, run: str) -> Submit:
 async def poll(member: Member, request: SubmitRequest) -> RunId:
     """Submit a run as a poller does, and cancel it."""
     trigger = TriggerKey("app-id/ci.yml", f"push/refs/heads/main/{SHA}")
-    run = await member.harness.service.peer.submit(
+    run = await member.harness.service.peer.node.submit(
         await member.harness.submitter.build_op(request, None, trigger, FETCHED)
     )
     await member.harness.service.cancel(run, "")
@@ -202,7 +202,7 @@ async def pause_job(directory: Path, op: Submit = DEBUG) -> AsyncGenerator[Machi
         await peer.runner.wait_until_started(1)
         machine = Machine(harness, peer.runner.started[0])
         audit_log = JobAuditLog(directory / "audit", lambda: 0)
-        machine.paused_jobs = PausedJobs(peer.peer, audit_log, lambda: machine.policy, lambda: 0, harness.stopping)
+        machine.paused_jobs = PausedJobs(peer.peer.node, audit_log, lambda: machine.policy, lambda: 0, harness.stopping)
         nursery.start_soon(machine.paused_jobs.run)
         if debugger := machine.paused_jobs.create_debugger(machine.task, 60):
             assert debugger.is_touched, "no job of a debug run saves caches"
@@ -254,14 +254,14 @@ async def test_a_job_that_pauses_while_another_is_being_listed_is_listed_too(
 ) -> None:
     async with pause_job(tmp_path) as machine:
         peer, late_jobs = machine.paused_jobs.peer, [FakeJob()]
-        write_notes = peer.write_notes
+        write_notes = peer.node.write_notes
 
         async def write_then_pause(topic: str, notes: dict[str, str]) -> None:
             await write_notes(topic, notes)
             if late_jobs:
                 machine.paused_jobs.add(machine.task, late_jobs.pop())
 
-        monkeypatch.setattr(peer, "write_notes", write_then_pause)
+        monkeypatch.setattr(peer.node, "write_notes", write_then_pause)
         machine.paused_jobs.add(machine.task, FakeJob())
         await trio.testing.wait_all_tasks_blocked()
         await trio.sleep(0.01)

@@ -27,7 +27,7 @@ from protocols.builders import key
 
 async def write_ended(member: Member, op: Submit) -> RunId:
     """Submit an op as it is, as a modified release could, and cancel its run."""
-    run = await member.harness.service.peer.submit(op)
+    run = await member.harness.service.peer.node.submit(op)
     await member.harness.service.cancel(run, "")
     return run
 

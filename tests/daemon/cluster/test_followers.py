@@ -39,7 +39,7 @@ async def test_the_followers_of_a_run(
     team.version = VERSION
     async with team.start(ADMIN) as admin:
         registry, peer = admin.harness.registry, admin.harness.service.peer
-        await save_repository(peer, DISCOVERED)
+        await save_repository(peer.node, DISCOVERED)
         for name, followed, job in followers:
             text = build_text(name, f"{{workflow_run: {{workflows: [{followed}]}}}}", job)
             request = replace(BUILD, file=f"{name}.yml", text=text)
@@ -47,6 +47,6 @@ async def test_the_followers_of_a_run(
                 request = replace(request, git=RunMetadata(origin="example.org/other/app", sha="a" * 40))
             await registry.ensure_registered(name, request, None, provenance=None if name == "foreign" else FETCHED)
         op = await registry.submitter.build_op(replace(BUILD, text=build_text("ci", "push")), None, None, FETCHED)
-        run = peer.replica.runs.get(await peer.submit(op))
+        run = peer.replica.runs.get(await peer.node.submit(op))
         found = await find_privileged_follower(registry, admin.harness.blobs, peer.replica, run, permissions)
     assert found == (gated and f"the privileged job it of {gated}.yml, through workflow_run")

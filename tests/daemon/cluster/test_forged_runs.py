@@ -31,12 +31,12 @@ async def test_a_placeholder_never_runs_steps(tmp_path: Path, placement: Any, is
     async with team.start(SUBMITTER) as submitter:
         op = await submitter.harness.submitter.build_op(request, None)
         forged = replace(op.tasks[0], labels=labels, deferred=True, conditional=True)
-        await submitter.harness.service.peer.submit(replace(op, tasks=(forged,)))
+        await submitter.harness.service.peer.node.submit(replace(op, tasks=(forged,)))
     copy_blobs(tmp_path, SUBMITTER, WORKER)
     async with team.start(WORKER) as worker:
         peer = worker.harness.peer_harness
         run = peer.replica.runs.all[-1]
-        with peer.peer.changes.watch() as changes:
+        with peer.peer.node.changes.watch() as changes:
             while not (claims := run.get_claims(forged.id)):
                 await changes.wait()
         task, plan = peer.replica.runs.describe_attempt(run, claims[0]), worker.harness.blobs.read_bytes(op.plan)

@@ -46,7 +46,7 @@ async def test_only_a_pollers_run_can_take_the_place_of_an_event(
     team, first = await poll_in_new_team(tmp_path, {})
     async with team.start(author) as member:
         op = replace(get_op(member.harness, first), trigger_key=TRIGGER)
-        await member.harness.service.peer.submit(op)
+        await member.harness.service.peer.node.submit(op)
     async with team.start(ADMIN) as admin:
         workflows = SimpleNamespace(starter=admin.harness.service, _build_trigger_key=lambda *_: TRIGGER)
         has_run = CommitWorkflows._has_run(workflows, "ci.yml", None)
@@ -80,7 +80,7 @@ async def test_a_due_schedule_does_not_start_the_files_of_a_submitter_that_repla
     register = Register("nightly", plan, None, ("schedule",), (("0 0 1 1 *", ""),), shared=True)
     team.history.write(author, register)
     async with team.start(ADMIN) as admin:
-        submitter = SimpleNamespace(peer=admin.harness.service.peer, submit=AsyncMock())
+        submitter = SimpleNamespace(node=admin.harness.service.peer.node, submit=AsyncMock())
         start = StartWorkflow(register, key(ADMIN).peer_id, TriggerKey("nightly", "due"), "schedule", "0 0 1 1 *")
         await TriggerLauncher(submitter, AsyncMock(), Mock(), AsyncMock()).launch(start)
     assert submitter.submit.called == is_started

@@ -34,7 +34,7 @@ def harness(tmp_path: Path) -> ServiceHarness:
 
 def make_membership(harness: ServiceHarness, tmp_path: Path) -> MembershipService:
     peer_harness = harness.peer_harness
-    old_releases = OldReleaseTracker(peer_harness.peer, peer_harness.store)
+    old_releases = OldReleaseTracker(peer_harness.peer.node, peer_harness.store)
     return MembershipService(
         peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite, old_releases
     )
@@ -147,7 +147,7 @@ async def test_registered_secrets_are_resealed_for_the_remaining_members(
     async with peer_harness.start(), trio.open_nursery() as nursery:
         await registry.register(RegisterRequest(WITH_SECRET))
         assert get_peer_id(CARL) in readers()
-        nursery.start_soon(SecretResealer(peer_harness.peer, harness.blobs, peer_harness.key).run)
+        nursery.start_soon(SecretResealer(peer_harness.peer.node, harness.blobs, peer_harness.key).run)
         await make_membership(harness, tmp_path).remove("peer 4", "", "")
         await trio.testing.wait_all_tasks_blocked()
         assert readers() == {get_peer_id(FOUNDER), get_peer_id(ANNA), get_peer_id(BEN)}

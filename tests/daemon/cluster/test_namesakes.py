@@ -50,13 +50,13 @@ async def test_a_repository_with_a_new_id_cannot_use_an_environment_without_its_
     old, *changes = history
     async with Team(tmp_path).start(ADMIN) as admin:
         peer = admin.harness.service.peer
-        await save_repository(peer, old)
+        await save_repository(peer.node, old)
         await restrict(admin, old.name, "main")
         await admin.shared.set_value("secret", "", "prod", "KEY", "everywhere")
         admin.harness.service.values.secrets.set("TOKEN", "prod", "local")
         for change in changes:
-            await (save_repository(peer, change) if change else delete_repository(peer, old.id))
-        await save_repository(peer, new)
+            await (save_repository(peer.node, change) if change else delete_repository(peer.node, old.id))
+        await save_repository(peer.node, new)
         await restrict(admin, "", "**")
         denial, secrets = await push(admin, new)
         assert ("is closed" in denial, secrets) == (True, {})
@@ -77,12 +77,12 @@ async def test_removing_the_old_rules_leaves_those_for_all_repositories(
     other = replace(FORGE, id="other-id", name="example.com/acme/app")
     async with Team(tmp_path).start(ADMIN) as admin:
         peer = admin.harness.service.peer
-        await save_repository(peer, old)
+        await save_repository(peer.node, old)
         await restrict(admin, "", "main")
         await restrict(admin, old.name, "**")
-        await delete_repository(peer, old.id)
+        await delete_repository(peer.node, old.id)
         for repository in (RECREATED, other):
-            await save_repository(peer, repository)
+            await save_repository(peer.node, repository)
         assert bool((await push(admin, other, "main"))[0]) == (old is WATCHED), "a directory's name has no host"
         await admin.shared.remove("environment", old.name, "prod")
         assert "restricted to the branch main" in (await push(admin, RECREATED))[0]
@@ -94,15 +94,15 @@ async def test_a_removed_repository_keeps_its_environments_closed_and_its_secret
 ) -> None:
     async with Team(tmp_path).start(ADMIN) as admin:
         peer = admin.harness.service.peer
-        await save_repository(peer, old)
+        await save_repository(peer.node, old)
         await restrict(admin, old.name, "main")
         await admin.shared.set_value("secret", old.name, "", "TOKEN", "shared")
-        await delete_repository(peer, old.id)
+        await delete_repository(peer.node, old.id)
         from_clone = replace(PUSH, git=PUSH.git | build_repository_facts((old.bound_name,)))
         assert "is closed" in admin.start_job(await admin.submit(from_clone))[0]
         assert await push(admin, old, "main") == ("", {})
         assert [value.is_orphaned for value in admin.shared.list_values("secret")] == [True]
-        await save_repository(peer, old)
+        await save_repository(peer.node, old)
         assert await push(admin, old, "main") == ("", {"TOKEN": "shared"})
 
 
@@ -111,11 +111,11 @@ async def test_the_jobs_machine_closes_the_environment_for_a_run_of_the_old_id(
 ) -> None:
     async with Team(tmp_path).start(ADMIN) as admin:
         peer = admin.harness.service.peer
-        await save_repository(peer, FORGE)
+        await save_repository(peer.node, FORGE)
         await restrict(admin, FORGE.name, "main")
         run = await admin.submit(provenance=FETCHED)
-        await delete_repository(peer, FORGE.id)
-        await save_repository(peer, RECREATED)
+        await delete_repository(peer.node, FORGE.id)
+        await save_repository(peer.node, RECREATED)
         await restrict(admin, FORGE.name, "next")
         assert [rules.branches for rules in admin.shared.list_environments()] == [("next",)]
         assert "is closed" in admin.start_job(run)[0]

@@ -209,10 +209,10 @@ async def test_the_snapshot_omits_jobs_that_only_wait_for_their_needs(history: R
 async def test_a_cached_row_is_invalidated_by_a_change(history: RunHistory) -> None:
     run = history.run(make_branch_submit("main"))
     harness = ServiceHarness(history.directory, history.author, slots=0).peer_harness
-    index = run_index.RunIndex(harness.replica.runs, harness.peer.changes)
+    index = run_index.RunIndex(harness.replica.runs, harness.peer.node.changes)
     await index.refresh()
     before = index.get_entry(run)
-    harness.peer.changes.notify(run)
+    harness.peer.node.changes.notify(run)
     await index.refresh()
     assert index.get_entry(run) is not before
 

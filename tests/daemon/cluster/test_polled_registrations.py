@@ -40,7 +40,7 @@ async def team(tmp_path: Path) -> Team:
     team = Team(tmp_path)
     team.version = VERSION
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, DISCOVERED)
+        await save_repository(admin.harness.service.peer.node, DISCOVERED)
         admin.harness.service.values.secrets.set("TOKEN", "", "local")
     return team
 

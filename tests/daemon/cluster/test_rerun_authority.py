@@ -36,7 +36,7 @@ async def poll_in_new_team(directory: Path, secrets: dict[str, str], text: str =
         async with team.start(number):
             await wait_all_tasks_blocked()
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         await admin.shared.set_value("secret", APP.name, "", "TOKEN", "shared")
         run = await poll(admin, replace(PLAIN, text=text, secrets=secrets))
     copy_blobs(directory, ADMIN, SUBMITTER)
@@ -58,7 +58,7 @@ def resolve_authority(member: Member, run: str) -> JobAuthority:
     """Return the authority that the run's job would have on `member`."""
     peer, author = member.harness.peer_harness.peer, key(ADMIN).peer_id
     task = StartTask(RunId(run), "deploy", "deploy", 1, Cid(""), "job", "", "push", author, Cid(""), None, {}, {})
-    return get_planned_authority(JobValueResolver(member.store, peer).resolve(task, member.read_plan(run), {})[0])
+    return get_planned_authority(JobValueResolver(member.store, peer.node).resolve(task, member.read_plan(run), {})[0])
 
 
 @pytest.mark.parametrize("secrets", [{}, {"KEY": "injected"}, {"KEY": "injected", "TOKEN": "injected"}])
@@ -86,7 +86,7 @@ async def test_an_admins_rerun_does_not_confirm_a_false_claim(tmp_path: Path, au
         op = await submitter.harness.submitter.build_op(
             PLAIN, None, provenance=replace(APP.build_provenance(), is_fetched=True)
         )
-        forged = await submitter.harness.service.peer.submit(op)
+        forged = await submitter.harness.service.peer.node.submit(op)
         await submitter.harness.service.cancel(forged, "")
     copy_blobs(tmp_path, SUBMITTER, ADMIN)
     async with team.start(ADMIN) as admin:
@@ -155,7 +155,7 @@ async def test_only_an_admin_can_pass_a_secret_to_untrusted_code(
     passed = RerunRequest(secrets={"KEY": "mine"})
     async with team.start(ADMIN) as admin:
         service, provenance = admin.harness.service, replace(FETCHED, is_fork=is_fork)
-        first = await service.peer.submit(
+        first = await service.peer.node.submit(
             await admin.harness.submitter.build_op(request, None, TriggerKey("ci.yml", "pull"), provenance)
         )
         await service.cancel(first, "")

@@ -24,7 +24,7 @@ SHORT, LONG = ("main",), ("main", "release/" + "x" * 190, "hotfix/" + "y" * 190)
 async def team(tmp_path: Path) -> Team:
     team = Team(tmp_path)
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         await admin.shared.set_value("secret", APP.name, "prod", "KEY", "protected")
     return team
 

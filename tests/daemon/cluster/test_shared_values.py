@@ -82,7 +82,7 @@ class Member:
         announcement = Announcement(
             1, next(_NUMBERS), f"peer {number}", (), 1, False, (), (), (), bytes(32), (), policy=policy, version=version
         )
-        peer.replica.handle(GossipReceived(key(number).peer_id, encode_message(announcement)), peer.peer.now())
+        peer.replica.handle(GossipReceived(key(number).peer_id, encode_message(announcement)), peer.peer.node.now())
 
     def list_recipients(self, name: str) -> set[int]:
         (record,) = (record for record in self.store.records.read_all().values() if record.name == name)
@@ -93,7 +93,7 @@ class Member:
 
     async def submit(self, request: SubmitRequest = PUSH, provenance: Provenance | None = None) -> RunId:
         op = await self.harness.submitter.build_op(request, None, provenance=provenance)
-        return await self.harness.service.peer.submit(op)
+        return await self.harness.service.peer.node.submit(op)
 
     def read_plan(self, run_id: str) -> Submission:
         run = self.harness.peer_harness.replica.runs.get(RunId(run_id))
@@ -110,7 +110,7 @@ class Member:
             RunId(run_id), "deploy", "deploy", 1, Cid(""), "job", "", "push", author, Cid(""), None, {}, {}
         )
         sealed = decrypt_run_values(plan, author, peer.key).secrets
-        plan, secrets = JobValueResolver(self.store, peer.peer).resolve(task, plan, sealed)
+        plan, secrets = JobValueResolver(self.store, peer.peer.node).resolve(task, plan, sealed)
         return plan.environments.get("prod", ""), resolve_for_environment(secrets, "prod")
 
 
@@ -133,8 +133,10 @@ class Team:
         peer, recorder = harness.peer_harness, harness.peer_harness.store
         store = SharedStore(peer.replica, peer.key)
         async with peer.start() as nursery:
-            nursery.start_soon(store.reseal_forever, peer.peer)
-            member = Member(harness, store, SharedValueService(peer.peer, store, harness.service.values, lambda: 1))
+            nursery.start_soon(store.reseal_forever, peer.peer.node)
+            member = Member(
+                harness, store, SharedValueService(peer.peer.node, store, harness.service.values, lambda: 1)
+            )
             for other in self.policies.keys() - {number}:
                 member.receive_announcement(other, self.policies[other])
             yield member
@@ -152,7 +154,7 @@ class Team:
 async def team(tmp_path: Path) -> Team:
     team = Team(tmp_path)
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         await admin.shared.set_value("secret", APP.name, "", "token", "first")
     return team
 
@@ -247,7 +249,9 @@ async def test_a_reencrypted_copy_cannot_change_a_secret(team: Team, autojump_cl
             {"": {"salt": "", "value": "other"}}, PeerId(record.digest), worker.store.list_readers(record), bytes(88)
         )
         peer = worker.harness.service.peer
-        await RecordNotes(peer.replica, RESEALED_TOPIC_PREFIX).write(replace(record, content=altered), peer.write_notes)
+        await RecordNotes(peer.replica, RESEALED_TOPIC_PREFIX).write(
+            replace(record, content=altered), peer.node.write_notes
+        )
         assert worker.decrypt_all() == {"TOKEN": "first"}
         with pytest.raises(BadMessage, match="not sealed by the peer that submitted"):
             open_sealed_untrusted(record.content, key(SUBMITTER).peer_id, key(WORKER))
@@ -357,7 +361,7 @@ async def test_local_values_stay_local_until_they_are_shared_with_their_rules(
 
 async def test_doctor_suggests_protecting_shared_environments(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with Team(tmp_path).start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         await admin.shared.set_environment(EnvironmentView("unmarked", "", ("main",), (), ()))
         await admin.shared.set_environment(EnvironmentView("marked", "", ("main",), (), (), protected=False))
         await admin.shared.set_environment(EnvironmentView("default", APP.name, ("main",), (), ()))

@@ -43,7 +43,7 @@ async def test_a_cancelled_job_of_another_member_counts_until_it_ends(tmp_path: 
     harness = ServiceHarness(tmp_path, events, slots=0)
     peer, claims = harness.service.peer, () if state == "restarted" else (claimed.cid,)
     announcement = Announcement(1, 1, "b", (), 1, state == "offline", claims, (), (), bytes(32), ())
-    peer.replica.handle(GossipReceived(OTHER, encode_message(announcement)), peer.now())
+    peer.replica.handle(GossipReceived(OTHER, encode_message(announcement)), peer.node.now())
 
     overview, count = OverviewService(harness.service), int(state == "stopping")
     assert len(make_membership(harness, tmp_path).get_drain_status(OTHER).running) == count

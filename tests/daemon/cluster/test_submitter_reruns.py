@@ -26,7 +26,7 @@ async def start_first_run(team: Team, *, is_polled: bool = True) -> tuple[RunId,
     """Return a finished run of the admin, and its plan."""
     team.version = VERSION
     async with team.start(ADMIN) as admin:
-        await save_repository(admin.harness.service.peer, APP)
+        await save_repository(admin.harness.service.peer.node, APP)
         if is_polled:
             first = await poll(admin, PLAIN)
         else:
@@ -47,7 +47,7 @@ async def rerun_and_cancel(member: Member, run: RunId, plan: bytes, change: str)
     else:
         op = member.harness.peer_harness.replica.runs.get(run).submission.op
         previous = run if change == "source" else RunId("f" * len(run))
-        rerun = await service.peer.submit(
+        rerun = await service.peer.node.submit(
             replace(op, source=op.plan, trigger_key=None, rerun=Rerun(previous, 2, first=run))
         )
     await service.cancel(rerun, "")
@@ -108,7 +108,9 @@ async def test_a_workflow_run_reads_the_attempt_that_started_it(
         rerun = await rerun_and_cancel(submitter, first, plan, change)
     async with team.start(ADMIN) as admin:
         runs, trigger = admin.harness.peer_harness.replica.runs, format_activity_key("deploy", first, "completed")
-        follower = await admin.harness.service.peer.submit(await admin.harness.submitter.build_op(PLAIN, None, trigger))
+        follower = await admin.harness.service.peer.node.submit(
+            await admin.harness.submitter.build_op(PLAIN, None, trigger)
+        )
         assert runs.find_for_job(follower, str(to_numeric_id(first))).id == first
         assert runs.find_for_job(await admin.submit(PLAIN), str(to_numeric_id(first))).id == (
             first if change else rerun

@@ -20,7 +20,7 @@ async def test_a_backlog_is_launched_gradually_and_delays_no_other_workflow() ->
         await may_end.wait()
         raise TryLater("the forge is down")
 
-    launcher = TriggerLauncher(SimpleNamespace(peer=None), None, None, refresh)
+    launcher = TriggerLauncher(SimpleNamespace(node=None), None, None, refresh)
     async with trio.open_nursery() as nursery:
         for number, workflow in enumerate([*["busy"] * 50, "other"]):
             nursery.start_soon(launcher.launch, SimpleNamespace(trigger_key=TriggerKey(workflow, str(number))))
@@ -34,7 +34,7 @@ async def test_an_unexpected_error_fails_only_its_launch() -> None:
     async def refresh(start) -> None:
         raise ValueError
 
-    launcher = TriggerLauncher(SimpleNamespace(peer=None), None, None, refresh)
+    launcher = TriggerLauncher(SimpleNamespace(node=None), None, None, refresh)
     with capture_logs() as logs:
         await launcher.launch(SimpleNamespace(trigger_key=TriggerKey("ci", "1")))
     assert [entry["log_level"] for entry in logs] == ["error"]

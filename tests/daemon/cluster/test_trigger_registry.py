@@ -215,7 +215,7 @@ async def test_a_workflow_run_counts_as_a_job_of_the_member_that_requested_its_c
     async with harness.peer_harness.start():
         await harness.registry.register(make_register_request(text=listener))
         replica, values = harness.peer_harness.replica, harness.submitter.collect_values(request)
-        await harness.service.peer.submit(plan_submission(request, None, harness.blobs, values, replica))
+        await harness.service.peer.node.submit(plan_submission(request, None, harness.blobs, values, replica))
         await trio.testing.wait_all_tasks_blocked()
         [following] = [run for run in replica.runs.all if run.origin.event == "workflow_run"]
         assert list_requesters(following.submission.op) == ("ada", replica.me)

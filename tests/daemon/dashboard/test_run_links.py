@@ -109,11 +109,11 @@ async def test_a_run_link_grants_read_access_to_only_its_run(tmp_path: Path, aut
     history.join(2)
     async with create_harness(tmp_path, history).start() as web:
         run, other, peer = await web.push(), await web.push(), web.member.peer
-        url = RunLinks(peer, key(2), URL).get_url(run)
+        url = RunLinks(peer.node, key(2), URL).get_url(run)
         assert (await fetch(web, f"{url}/v1/workflows/{run}"))[0] == 200
         rejection = await fetch(web, f"{url}/v1/workflows/{run}/cancel", "POST")
         assert rejection[0] == 404
-        from_non_member = RunLinks(peer, key(9), URL).get_url(run)
+        from_non_member = RunLinks(peer.node, key(9), URL).get_url(run)
         for invalid in (url.replace(run, other), url.replace(run, run[:12]), url[:-4], from_non_member, "/v1/status"):
             assert await fetch(web, invalid) == rejection
         for link, target in ((url, other), (url, run[:12]), (web.links.get_url(run[:-1]), run[:-1])):
@@ -126,7 +126,7 @@ async def test_a_published_url_is_used_only_if_it_is_a_web_address(tmp_path: Pat
     history.join(2)
     history.write(2, Note(LINK_URLS_TOPIC, {key(2).peer_id: text}))
     peer = ServiceHarness(tmp_path, history, 1).peer_harness
-    assert RunLinks(peer.peer, peer.key).get_base_url() == expected
+    assert RunLinks(peer.peer.node, peer.key).get_base_url() == expected
 
 
 async def test_a_member_cannot_displace_an_admins_url_or_reissue_a_revoked_link(
@@ -140,7 +140,7 @@ async def test_a_member_cannot_displace_an_admins_url_or_reissue_a_revoked_link(
         history.write(number, Note(LINK_URLS_TOPIC, {key(n).peer_id: "https://other.example" for n in (1, number)}))
     peer = ServiceHarness(tmp_path, history, 2).peer_harness
     async with peer.start():
-        links = RunLinks(peer.peer, peer.key)
+        links = RunLinks(peer.peer.node, peer.key)
         assert links.get_url("run").startswith(URL)
         await links.revoke("run")
         with pytest.raises(NotAllowed, match="only an admin"):

@@ -46,7 +46,7 @@ async def web(tmp_path: Path, autojump_clock: MockClock) -> AsyncIterator[WebHar
 
 def forge_session(web: WebHarness, signer: int, url: str = URL, now_ms=unix_ms) -> dict[str, str]:
     """Return the header with a session that the key `signer` has signed."""
-    return {"cookie": f"{COOKIE}={PersonSessions(web.member.peer, key(signer), url, FORGE, now_ms).issue(ADA)}"}
+    return {"cookie": f"{COOKIE}={PersonSessions(web.member.peer.node, key(signer), url, FORGE, now_ms).issue(ADA)}"}
 
 
 async def test_a_reader_sees_nothing_of_another_repository_through_any_route(
@@ -101,8 +101,8 @@ async def test_lists_counts_and_filters_cover_only_readable_runs(web: WebHarness
 
 async def test_a_repository_does_not_inherit_the_runs_of_its_namesake(web: WebHarness) -> None:
     old, namesake = await web.push(HIDDEN), replace(HIDDEN, id="cc" * 8)
-    await delete_repository(web.member.peer, HIDDEN.id)
-    await save_repository(web.member.peer, namesake)
+    await delete_repository(web.member.peer.node, HIDDEN.id)
+    await save_repository(web.member.peer.node, namesake)
     web.people.permissions = {namesake.id: "write"}
     await web.sign_in()
     assert (await web.browser.get("/v1/runs")).json()["rows"] == []
@@ -348,7 +348,7 @@ async def test_a_run_shows_no_policy_or_quota_of_a_machine(web: WebHarness, monk
 
 
 async def test_deployments_are_found_under_a_former_name(web: WebHarness) -> None:
-    await save_repository(web.member.peer, replace(APP, name=f"{FORGE}/acme/shop", former_names=APP.name))
+    await save_repository(web.member.peer.node, replace(APP, name=f"{FORGE}/acme/shop", former_names=APP.name))
     await web.sign_in()
     assert (await web.browser.get("/v1/deployments", params={"repository": APP.name})).status_code == 200
 

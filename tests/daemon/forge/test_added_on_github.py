@@ -122,7 +122,7 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     await harness.poll()
     (request,) = harness.replica.runs.all
     assert f"coterie workflow approve {request.id}" in harness.service.list_repositories()[0].problem
-    await harness.peer.decide(request.id, next(iter(request.specs)), True, "")
+    await harness.peer.node.decide(request.id, next(iter(request.specs)), True, "")
     await harness.poll()
     assert (len(harness.list_plans()), harness.service.list_repositories()[0].problems) == (1, ())
     open_pull_request(github, {CI: f"on: issues\n{JOBS}"})
@@ -167,7 +167,7 @@ async def test_the_request_to_approve_a_fork_needs_no_machine_for_untrusted_code
 
 
 async def wait_until(harness: RepositoryHarness, condition: Callable[[], object]) -> None:
-    with harness.peer.changes.watch() as changes:
+    with harness.peer.node.changes.watch() as changes:
         while not condition():
             await changes.wait()
 
@@ -180,7 +180,7 @@ def list_wanted_states(harness: RepositoryHarness, request: Run) -> list[str]:
 
 
 async def approve(harness: RepositoryHarness, request: Run) -> None:
-    await harness.peer.decide(request.id, next(iter(request.specs)), False, "")
+    await harness.peer.node.decide(request.id, next(iter(request.specs)), False, "")
     await wait_until(harness, lambda: harness.replica.runs.get_approval(request, "approve"))
 
 
@@ -228,7 +228,7 @@ async def test_a_run_of_a_rejected_commit_cannot_be_rerun(
     await approver.poll()
     (request,), service = approver.replica.runs.all, approver.node.service
     if is_rejected:
-        await approver.peer.decide(request.id, next(iter(request.specs)), True, "")
+        await approver.peer.node.decide(request.id, next(iter(request.specs)), True, "")
         await wait_until(approver, lambda: approver.replica.runs.has_ended(request))
         # As on a member that was cut off and had approved the commit itself.
         monkeypatch.setattr(pull_requests, "request_approval", AsyncMock(return_value=("approved", request)))
@@ -256,7 +256,7 @@ async def test_only_a_merge_lifts_the_rejection_of_a_pull_request_target_run(
     pull = open_pull_request(github, {"b": "1"}, fork="bob/app")
     await approver.poll()
     (request,), service = approver.replica.runs.all, approver.node.service
-    await approver.peer.decide(request.id, next(iter(request.specs)), True, "")
+    await approver.peer.node.decide(request.id, next(iter(request.specs)), True, "")
     await wait_until(approver, lambda: approver.replica.runs.has_ended(request))
     await approver.poll()
     if is_merged:
@@ -281,7 +281,7 @@ async def test_a_withdrawn_request_does_not_hide_an_approval_in_another_pull_req
     github.state.repos["acme/app"].pulls.append(first | {"number": 2})
     await approver.poll()
     withdrawn, approved = approver.replica.runs.all
-    await approver.peer.cancel(withdrawn.id, PULL_REQUEST_CLOSED)
+    await approver.peer.node.cancel(withdrawn.id, PULL_REQUEST_CLOSED)
     await approve(approver, approved)
     assert list_wanted_states(approver, withdrawn) == ["success"]
 
@@ -304,7 +304,7 @@ async def test_a_jobs_edits_of_a_pull_request_start_nothing_but_a_persons_do(
     )
     pull = open_pull_request(github, {"b": "1"})
     view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
-    record_edit = partial(record_job_edit, harness.peer, view.id)
+    record_edit = partial(record_job_edit, harness.peer.node, view.id)
     bug, urgent = (LABEL | {"name": name} for name in ("bug", "urgent"))
 
     async def respond(request: httpx.Request) -> httpx.Response:
@@ -415,7 +415,7 @@ async def test_a_jobs_release_starts_nothing_even_if_the_forge_fails_after_creat
     commits = [push(github, f"refs/tags/v{number}", {"b": str(number)}) for number in (1, 2)]
     view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
     await harness.poll()
-    rules = Mock(grant=Mock(record_edit=partial(record_job_edit, harness.peer, view.id)))
+    rules = Mock(grant=Mock(record_edit=partial(record_job_edit, harness.peer.node, view.id)))
     monkeypatch.setattr(edit_recording, "list_releases", AsyncMock(side_effect=[[], UserError("502")]))
 
     async def create() -> Mock:
@@ -472,7 +472,7 @@ async def test_a_lasting_404_for_one_list_is_reported(
 
     def is_reported() -> list[bool]:
         [view] = harness.service.list_repositories()
-        texts = view.problem, "".join(find_outages(harness.peer).values())
+        texts = view.problem, "".join(find_outages(harness.peer.node).values())
         return [f"404 for the list of {name}" in text for text in texts]
 
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
@@ -620,10 +620,10 @@ async def test_the_reasons_for_missing_statuses_are_listed(harness: RepositoryHa
     github.state.push("acme/app", {"a": "2"})
     await harness.service.add(f"{github.url}/acme/app", "", "token", None)
     (run,) = harness.replica.runs.all
-    await publish_report_problems(harness.peer, {run.id: "403 Forbidden"})
+    await publish_report_problems(harness.peer.node, {run.id: "403 Forbidden"})
     (problem,) = harness.service.list_repositories()[0].problems
     assert problem.endswith(": cannot report statuses: 403 Forbidden")
-    await publish_report_problems(harness.peer, {})
+    await publish_report_problems(harness.peer.node, {})
     assert harness.service.list_repositories()[0].problems == ()
 
 
@@ -631,7 +631,9 @@ async def test_a_rewritten_record_does_not_redirect_the_token(harness: Repositor
     github.state.push("acme/payroll", {CI: WORKFLOW}, private=True)
     view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
     record = harness.replica.coterie.repositories.get(view.id)
-    await save_repository(harness.peer, replace(record, full_name="acme/payroll", url=f"{github.url}/acme/payroll.git"))
+    await save_repository(
+        harness.peer.node, replace(record, full_name="acme/payroll", url=f"{github.url}/acme/payroll.git")
+    )
     assert (await harness.service.find_access(view.id)).url == f"{github.url}/acme/app.git"
     await harness.poll()
     assert (list(harness.list_registered()), harness.list_submits()) == ([f"{view.repository}:{CI}"], [])
@@ -654,7 +656,7 @@ async def test_settings_that_use_a_former_name_are_listed_as_problems(
 ) -> None:
     view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
     old, record = view.repository.replace("app", "shop"), harness.replica.coterie.repositories.get(view.id)
-    await save_repository(harness.peer, replace(record, former_names=old))
+    await save_repository(harness.peer.node, replace(record, former_names=old))
     assert harness.service.list_repositories()[0].problems == ()
     harness.node.submitter._values.secrets.set("KEY", "", "value", f"{github.url}/acme/shop")
     harness.restart(rules=DiscoveryRules((f"{old}@main",)))

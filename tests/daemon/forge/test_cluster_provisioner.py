@@ -34,7 +34,7 @@ def harness(tmp_path: Path) -> ServiceHarness:
 
 def make_provisioner(harness: ServiceHarness) -> ClusterProvisioner:
     return ClusterProvisioner(
-        harness.peer_harness.peer, harness.submitter, PREFIX, "github", lambda: harness.peer_harness.wall_ms
+        harness.peer_harness.peer.node, harness.submitter, PREFIX, "github", lambda: harness.peer_harness.wall_ms
     )
 
 
@@ -103,7 +103,7 @@ async def test_capacity_counts_competing_jobs_but_not_own_runners(
         await provisioner.start(f"{PREFIX}1", LAUNCH)
         await harness.peer_harness.runner.wait_until_started(3)
         assert provisioner.get_capacity() == RunnerCapacity(4, 2)
-        other_queue = ClusterProvisioner(harness.peer_harness.peer, harness.submitter, "coterie-other-", "github")
+        other_queue = ClusterProvisioner(harness.peer_harness.peer.node, harness.submitter, "coterie-other-", "github")
         assert other_queue.get_capacity() == RunnerCapacity(4, 3)
 
 

@@ -59,7 +59,7 @@ async def forge_cursors(cursors: SharedCursors, how: str) -> None:
     """Write what a modified release could."""
     forged = {MAIN: "$(command)", "refs/heads/never-existed": "1" * 40}
     if how == "notes":
-        await cursors.peer.write_notes(cursors.topic, {**forged, SYNCED_KEY: "999"})
+        await cursors.node.write_notes(cursors.topic, {**forged, SYNCED_KEY: "999"})
     else:
         await cursors.observe(cursors.take_snapshot(), {ref: {ref: value} for ref, value in forged.items()})
 
@@ -70,7 +70,7 @@ async def test_a_submitter_cannot_forge_the_events_of_a_discovered_repository(tm
     async with discovery.start(POLLER) as poller:
         await poller.poll()
     async with discovery.start(SUBMITTER) as submitter:
-        await forge_cursors(build_cursors(submitter.peer, NAME), how)
+        await forge_cursors(build_cursors(submitter.peer.node, NAME), how)
     before, discovery.head = discovery.head, discovery.work.commit({"a": "2"})
     async with discovery.start(POLLER) as poller:
         await poller.poll()

@@ -36,7 +36,7 @@ async def open_site(world: World, app: OAuthApp, secret_file: Path) -> AsyncGene
     """Yield a browser for a new server, as after a restart."""
     harness, node = world.harness, world.harness.node
     world.github.routes |= app.routes
-    links = RunLinks(harness.peer, node.peer_harness.key, URL)
+    links = RunLinks(harness.peer.node, node.peer_harness.key, URL)
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
     sign_in = {"forge": world.github.url, "client_id": app.client_id, "client_secret_file": secret_file}
     server = build_web_server(RunLinksConfig(url=URL, sign_in=sign_in), Backend(harness.replica, *services, True))

@@ -70,11 +70,11 @@ async def test_an_apps_refused_token_is_renewed_but_not_at_every_poll(tmp_path: 
         github.expiries = dict.fromkeys(github.tokens, datetime.fromtimestamp(0, UTC))  # as after a reinstallation
         for _ in range(2):
             await member.poll()
-            [outage] = find_outages(member.peer).values()
+            [outage] = find_outages(member.peer.node).values()
             assert "check that the GitHub App is still installed" in outage
         github.clock = lambda: now + REFUSED_AGE_S_MAX + 1
         await member.poll()
-        assert find_outages(member.peer) == {}
+        assert find_outages(member.peer.node) == {}
 
 
 async def test_a_replaced_token_ends_the_expiry_warning(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
@@ -85,13 +85,13 @@ async def test_a_replaced_token_ends_the_expiry_warning(tmp_path: Path, github: 
         await member.service.add(f"{github.url}/acme/app", "", "", None)
         github.requests.clear()
         await member.service.auditor.audit_due()
-        assert (len(find_alerts(member.peer)), github.requests) == (1, [])
+        assert (len(find_alerts(member.peer.node)), github.requests) == (1, [])
         github.tokens = {"new"}
         member.service.clients.environment = environment | {"GH_ENTERPRISE_TOKEN": "new"}
         for _ in range(2):
             await member.poll()
         await member.service.auditor.audit_due()
-        assert find_alerts(member.peer) == {}
+        assert find_alerts(member.peer.node) == {}
 
 
 async def test_a_private_repository_without_a_credential_names_the_app(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
@@ -122,8 +122,8 @@ async def test_a_new_token_ends_the_wait_for_a_rate_limit(tmp_path: Path, github
         await member.service.add(url, "", "", None)
         github.get_quota("token", "graphql").remaining = 0
         nursery.start_soon(member.service.added_poller.run)
-        with trio.fail_after(20), member.peer.changes.watch() as changes:
-            while not find_outages(member.peer):
+        with trio.fail_after(20), member.peer.node.changes.watch() as changes:
+            while not find_outages(member.peer.node):
                 await changes.wait()
             github.tokens.add("new")
             member.service.commands.on_access = accessed.append
@@ -178,18 +178,18 @@ def test_an_app_for_signing_in_is_written_to_the_settings(cli, tmp_path: Path, m
 
 async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harness, github) -> None:  # noqa: F811
     app, key, me = create_app(github), harness.node.peer_harness.key, harness.replica.me
-    keys, name = AppKeySharing(harness.peer, app), harness.replica.members.get_name(me)
+    keys, name = AppKeySharing(harness.peer.node, app), harness.replica.members.get_name(me)
     assert find_given_key(harness.replica, key, unix_ms) is None
     assert (await keys.give(name, is_given=True)).members == (name,)
     given = find_given_key(harness.replica, key, unix_ms)
     assert (given.id, given.export_key(), given.server_url) == (app.id, app.export_key(), github.url)
     with pytest.raises(UserError, match="which host"):
-        await AppKeySharing(harness.peer, replace(app, server_url="")).give(name, is_given=True)
+        await AppKeySharing(harness.peer.node, replace(app, server_url="")).give(name, is_given=True)
     [record] = RecordNotes(harness.replica, TOPIC_PREFIX).read_all().values()
     assert parse_recipients_untrusted(record.content) == {me}
     assert SharedStore(harness.replica, key).records.read_all() == {}  # jobs never see it
     with pytest.raises(UserError, match="has no GitHub App"):
-        await AppKeySharing(harness.peer, None).give(name, is_given=True)
+        await AppKeySharing(harness.peer.node, None).give(name, is_given=True)
     with pytest.raises(UserError, match="not found"):
         await keys.give("nobody", is_given=True)
     assert (await keys.give(name, is_given=False)).members == ()
@@ -203,7 +203,7 @@ async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> N
     history.write(3, Note(NAMES_TOPIC, {observer: poller[-8:]}))
     member = PeerHarness(history)
     async with member.start():
-        keys = AppKeySharing(member.peer, create_app(github))
+        keys = AppKeySharing(member.peer.node, create_app(github))
         with pytest.raises(UserError, match="2 members"):
             await keys.give(poller[-8:], is_given=True)
         with pytest.raises(UserError, match="cannot poll"):
@@ -217,7 +217,7 @@ async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> N
 
 
 async def test_an_unusable_key_from_an_admin_does_not_stop_the_daemon(harness, github) -> None:  # noqa: F811
-    await AppKeySharing(harness.peer, create_app(github)).give(harness.replica.me, is_given=True)
+    await AppKeySharing(harness.peer.node, create_app(github)).give(harness.replica.me, is_given=True)
     settings = SimpleNamespace(github=SimpleNamespace(app_key=None, report=True, job_tokens=True))
     assert _read_app_key(settings, harness.peer, harness.node.peer_harness.key) is not None
     assert _read_app_key(settings, harness.peer, make_key(9)) is None
@@ -229,23 +229,23 @@ async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryH
     assert not any("expires" in text for text in (await harness.service.add(url, "", "", None)).warnings)
     github.expiries["token"] -= timedelta(days=2)
     await harness.service.add(url, "", "", None)
-    [alert] = find_alerts(harness.peer).values()
+    [alert] = find_alerts(harness.peer.node).values()
     assert f"expires on {github.expiries['token']:%Y-%m-%d}" in alert
     assert "/settings/personal-access-tokens/new?" in alert
-    assert find_outages(harness.peer) == {}
+    assert find_outages(harness.peer.node) == {}
     github.expiries["token"] -= timedelta(days=7)
     await harness.poll()
-    [outage] = find_outages(harness.peer).values()
+    [outage] = find_outages(harness.peer.node).values()
     assert "Bad credentials" in outage
     assert outage.endswith(build_token_url(github.url, "acme/app"))
-    triggers = TriggerServices(None, None, harness.service, find_outages=partial(find_outages, harness.peer))
+    triggers = TriggerServices(None, None, harness.service, find_outages=partial(find_outages, harness.peer.node))
     checks = HealthChecks(FakeDaemon(), triggers=triggers).run_checks().checks
     assert [check.level for check in checks if outage in check.value] == ["fail"]
     metrics = AlertMetrics(harness.replica, harness.tmp_path, unix_ms, triggers.find_outages).collect()
     assert [item.samples[0].value for item in metrics if item.name == "coterie_repositories_failing"] == [1]
     github.tokens.add("new")
     await harness.service.add(url, "", "new", None)
-    assert find_alerts(harness.peer) == {}
+    assert find_alerts(harness.peer.node) == {}
 
 
 async def test_members_with_different_apps_get_a_warning(harness: RepositoryHarness, github, monkeypatch) -> None:  # noqa: F811
@@ -253,10 +253,10 @@ async def test_members_with_different_apps_get_a_warning(harness: RepositoryHarn
     [repository] = harness.replica.coterie.repositories
     topic, me = build_topic(repository.id, listing.WARNINGS), harness.replica.me
     monkeypatch.setattr(listing, "read_pollers", lambda *_: dict.fromkeys((me, "other"), "ready"))
-    await update_notes(harness.peer, topic, {f"{listing.APP_PREFIX}other": "55"})
+    await update_notes(harness.peer.node, topic, {f"{listing.APP_PREFIX}other": "55"})
     warning, *others = harness.service.list_repositories()[0].warnings
     assert f"--give {harness.replica.members.get_name(me)}`" in warning
-    await update_notes(harness.peer, topic, {listing.APP_PREFIX + me: "55"})
+    await update_notes(harness.peer.node, topic, {listing.APP_PREFIX + me: "55"})
     assert harness.service.list_repositories()[0].warnings == tuple(others)
 
 
@@ -306,12 +306,12 @@ async def test_anonymous_polling_is_an_outage_until_there_is_a_token(tmp_path: P
         await member.service.add(f"{github.url}/acme/app", "", "", None)
         github.get_quota("").remaining = 0
         await member.poll()
-        [outage] = find_outages(member.peer).values()
+        [outage] = find_outages(member.peer.node).values()
         assert "rate limit" in outage
         monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "token")
         monkeypatch.setattr("coterie.forge.clients.LOGIN_CHECK_S", 0.0)
         await member.poll()
-        assert find_outages(member.peer) == {}
+        assert find_outages(member.peer.node) == {}
 
 
 async def test_githubs_merge_commit_counts_after_the_base_has_moved(

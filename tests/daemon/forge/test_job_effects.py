@@ -42,7 +42,7 @@ MERGED = {"state": "closed", "merged_at": "2026-01-01T00:00:00Z"}
 
 async def record(harness: RepositoryHarness, ref: str, old: str, new: str) -> None:
     [view] = harness.service.list_repositories()
-    await record_job_push(harness.peer, view.id, ref, old or NULL_SHA, new or NULL_SHA)
+    await record_job_push(harness.peer.node, view.id, ref, old or NULL_SHA, new or NULL_SHA)
 
 
 @pytest.fixture
@@ -135,8 +135,8 @@ async def test_an_old_record_outlasts_a_poll_that_defers_its_push(local, bare, m
 
 async def test_a_withdrawal_keeps_the_records_of_other_jobs(local):
     [view], (a, b, c) = local.service.list_repositories(), (letter * 40 for letter in "abc")
-    recorder, update = PushRecorder(local.peer, view.id), RefUpdate(MAIN, a, b)
-    pushes = job_pushes.JobPushes(local.peer, view.id)
+    recorder, update = PushRecorder(local.peer.node, view.id), RefUpdate(MAIN, a, b)
+    pushes = job_pushes.JobPushes(local.peer.node, view.id)
     await recorder.record(update)
     await recorder.withdraw(update)
     assert pushes.list_moves(MAIN) == []
@@ -153,11 +153,11 @@ async def test_a_push_that_a_job_repeats_during_a_poll_is_not_marked_as_handled(
     [view], (a, b, c) = local.service.list_repositories(), (letter * 40 for letter in "abc")
     await record(local, MAIN, a, b)
     await record(local, MAIN, b, c)
-    pushes = job_pushes.JobPushes(local.peer, view.id)
+    pushes = job_pushes.JobPushes(local.peer.node, view.id)
     assert pushes.rewind(MAIN, a, c) == a
     await record(local, MAIN, c, b)
     await pushes.save(is_complete=True)
-    assert job_pushes.JobPushes(local.peer, view.id).rewind(MAIN, c, b) == c
+    assert job_pushes.JobPushes(local.peer.node, view.id).rewind(MAIN, c, b) == c
 
 
 @pytest.fixture
@@ -315,15 +315,15 @@ async def test_an_http_error_withdraws_a_record_only_if_it_is_a_rejection(
 async def test_the_record_of_a_slow_push_is_renewed(local, mock_clock):
     mock_clock.autojump_threshold = 0  # only now, because a jump would time out the fixture's git commands
     [view], records = local.service.list_repositories(), job_pushes.OpenRecords()
-    recorder = PushRecorder(local.peer, view.id)
+    recorder = PushRecorder(local.peer.node, view.id)
     await recorder.record(RefUpdate(MAIN, "a" * 40, "b" * 40))
-    assert not records.list_overdue(local.peer, view.id)
+    assert not records.list_overdue(local.peer.node, view.id)
     local.node.peer_harness.wall_ms += 1
     with trio.move_on_after(1.1 * job_pushes.OUTCOME_S_MAX):
         await recorder.keep_renewing()
-    assert not records.list_overdue(local.peer, view.id)
+    assert not records.list_overdue(local.peer.node, view.id)
     await trio.sleep(job_pushes.OUTCOME_S_MAX)
-    assert records.list_overdue(local.peer, view.id)
+    assert records.list_overdue(local.peer.node, view.id)
 
 
 async def test_a_person_can_close_a_pull_request_whose_base_a_job_has_recreated(hosted, monkeypatch):

@@ -128,7 +128,7 @@ async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPat
     node = ServiceHarness(tmp_path / "node", slots=0, labels=("nowhere",), version=VERSION)
     harness = RepositoryHarness(tmp_path, github.get_environment(), node=node)
     store = SharedStore(harness.replica, harness.node.peer_harness.key)
-    sharing = SharedValueService(harness.peer, store, harness.node.service.values, unix_ms)
+    sharing = SharedValueService(harness.peer.node, store, harness.node.service.values, unix_ms)
     async with harness.start():
         yield World(github, harness, MigrationService(harness.service.commands, sharing, harness.service.auditor))
 
@@ -160,7 +160,7 @@ async def test_a_cloud_login_can_move_once_there_is_a_signer(world: World) -> No
 
     assert ["coterie oidc --enable" in reason for reason in await list_obstacles()] == [True]
     note = build_notes(world.harness.replica.me)[-1]
-    await world.harness.peer.write_notes(note.topic, note.entries)
+    await world.harness.peer.node.write_notes(note.topic, note.entries)
     assert await list_obstacles() == []
 
 
@@ -316,12 +316,12 @@ async def test_a_move_that_an_outage_interrupts_is_reported_without_the_forge(wo
     world.github.routes[DISABLE], world.repo.fails = disable, False
     world.harness.restart()
     await world.harness.poll()
-    [outage] = find_outages(world.harness.peer).values()
+    [outage] = find_outages(world.harness.peer.node).values()
     assert outage.startswith("a handover was interrupted")
     assert outage in world.warnings
     assert outage in (await world.migrate("plan")).notes
     await world.migrate("move")
-    assert (find_outages(world.harness.peer), world.warnings) == ({}, "")
+    assert (find_outages(world.harness.peer.node), world.warnings) == ({}, "")
 
 
 async def test_a_move_whose_first_change_is_refused_leaves_nothing_to_undo(world: World) -> None:
@@ -330,7 +330,7 @@ async def test_a_move_whose_first_change_is_refused_leaves_nothing_to_undo(world
     with pytest.raises(UserError, match="403") as raised:
         await world.migrate("move")
     assert "nowhere" not in raised.value.hint
-    assert (find_outages(world.harness.peer), world.warnings) == ({}, "")
+    assert (find_outages(world.harness.peer.node), world.warnings) == ({}, "")
 
 
 async def test_the_plan_announces_an_expiry(world: World) -> None:
@@ -345,7 +345,7 @@ async def test_the_forge_stays_disabled_while_a_poller_may_not_know_of_the_undo(
     [repository] = world.harness.replica.coterie.repositories
 
     async def acknowledge_older_modes(peer, repository_id):
-        await update_notes(peer, build_topic(repository_id, handover.ACKNOWLEDGED), {peer.replica.me: "older"})
+        await update_notes(peer.node, build_topic(repository_id, handover.ACKNOWLEDGED), {peer.replica.me: "older"})
 
     monkeypatch.setattr(handover, "acknowledge_modes", acknowledge_older_modes)
     with pytest.raises(TryLater, match="may still start them"):

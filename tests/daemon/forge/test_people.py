@@ -157,7 +157,7 @@ async def test_the_jobs_machine_rejects_a_self_review_that_a_member_let_through(
     await wait_until(
         harness, lambda: harness.replica.state.get_confirmation(harness.replica.runs.get(run)) == "confirmed"
     )
-    await harness.peer.decide(run, "deploy (...)", False, "", world.get_person("ada"))
+    await harness.peer.node.decide(run, "deploy (...)", False, "", world.get_person("ada"))
     assert "requires approval" in (await harness.node.wait_for_status(run, "failure")).jobs[0].reason
 
 
@@ -320,7 +320,7 @@ async def test_a_failing_command_does_not_block_another_persons(world: World, mo
 
 async def test_a_flood_of_comments_is_read_once_and_its_commands_are_remembered(world: World) -> None:
     open_pull_request(world.github, {"b": "1"})
-    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "1"})
+    await world.harness.peer.node.write_notes(build_topic(world.id), {"comment_commands": "1"})
     bodies = ["/coterie cancel"] * (COMMANDS_PER_POLL_MAX + 2) + ["hello"] * 200
     comments = [add_comment(world.github, world.repo, 1, "reader", body, age_s=600) for body in bodies]
     await world.harness.poll()
@@ -361,7 +361,7 @@ async def test_edited_old_and_partial_comments_and_bots_do_nothing(world: World)
     cancel, repo, github = "/coterie cancel", world.repo, world.github
     add_comment(github, repo, 1, "bob", cancel, age_s=1800)  # before the commands were enabled
     assert await world.comment(cancel, number=9) == ""  # an issue
-    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "1"})
+    await world.harness.peer.node.write_notes(build_topic(world.id), {"comment_commands": "1"})
     del repo.issue_comments[:]
     add_comment(github, repo, 1, "bob", cancel, age_s=AGE_MS_MAX // 1000 + 5)
     add_comment(github, repo, 1, "robot[bot]", cancel)
@@ -369,7 +369,7 @@ async def test_edited_old_and_partial_comments_and_bots_do_nothing(world: World)
     for body in (f"{cancel} please", f"> {cancel}", f"{cancel}\nthanks"):
         add_comment(github, repo, 1, "bob", body)
     assert await world.comment(cancel, "reader") == "-1"
-    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "off"})
+    await world.harness.peer.node.write_notes(build_topic(world.id), {"comment_commands": "off"})
     assert await world.comment(cancel) == ""
     assert [run.status for run in world.list_runs()] == ["queued"]
     assert sum(request.method == "POST" and "/issues/" in request.target for request in github.requests) == 1
@@ -402,13 +402,13 @@ async def test_only_a_signed_in_writer_approves_a_fork(world: World) -> None:
     await harness.poll()
     [request] = world.list_runs()
     assert "or a person with write access: coterie approve" in request.jobs[0].reason
-    links = RunLinks(harness.peer, node.peer_harness.key, url)
+    links = RunLinks(harness.peer.node, node.peer_harness.key, url)
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
     config = RunLinksConfig(url=url, sign_in={"forge": world.github.url, "client_id": "client"})
     app = build_web_server(config, Backend(harness.replica, *services, True)).build_app(
         Api(AsyncMock(), get_all_routes())
     )
-    sessions = PersonSessions(harness.peer, links.key, url, world.get_person("ada").host, unix_ms)
+    sessions = PersonSessions(harness.peer.node, links.key, url, world.get_person("ada").host, unix_ms)
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url=url, trust_env=False) as browser:
         for login, status in (("stranger", 404), ("reader", 403), ("ada", 200)):
             headers = {"origin": url, "cookie": f"__Host-coterie-session={sessions.issue(world.get_person(login))}"}
@@ -428,11 +428,11 @@ async def test_an_idle_poll_costs_no_more_with_comment_commands(
     monkeypatch.setattr("coterie.forge.repositories.forge_queries.supports_batches", lambda api: is_batched)
     open_pull_request(world.github, {"b": "1"})
     world.github.clock = lambda: unix_ms() / 1000 - 1800
-    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": str(unix_ms() - 60_000)})
+    await world.harness.peer.node.write_notes(build_topic(world.id), {"comment_commands": str(unix_ms() - 60_000)})
     assert await world.comment("/coterie cancel", "reader") == "-1"
     counts = []
     for option in ({}, {"comment_commands": "off"}):
-        await world.harness.peer.write_notes(build_topic(world.id), option)
+        await world.harness.peer.node.write_notes(build_topic(world.id), option)
         for _ in range(3):
             world.github.requests.clear()
             await world.harness.poll()

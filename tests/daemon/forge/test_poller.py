@@ -20,7 +20,7 @@ from coterie.forge.sync.lister import RepositoryLister, RepositorySummary
 from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
 from coterie.forge.sync.poller import FAILURES_PER_HANDOVER, DiscoveryRules
 from coterie.forge.tokens import Token
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.errors import TryLater
 from support.fake_forge.forge import FakeForge
 from support.git_repository import WorkTree
@@ -170,7 +170,7 @@ async def test_a_failed_note_write_affects_only_that_poll(
 
     harness.lists["acme"] = [harness.make_summary("app", "1", is_tagged=False)]
     with monkeypatch.context() as patch:
-        patch.setattr(Peer, "write_notes", busy)
+        patch.setattr(Node, "write_notes", busy)
         await harness.poll()
         assert "too busy" in harness.pollers["acme"].problem
     await harness.poll()

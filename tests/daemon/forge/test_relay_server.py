@@ -91,7 +91,13 @@ async def request_token(
 
     peer, blob_fetcher = harness.peer_harness.peer, harness.peer_harness.blob_fetcher
     server = RelayServer(
-        peer, RunPlanCache(harness.blobs), blob_fetcher, find_access, tmp_path / "relay", app, budgets or WriteBudgets()
+        peer.node,
+        RunPlanCache(harness.blobs),
+        blob_fetcher,
+        find_access,
+        tmp_path / "relay",
+        app,
+        budgets or WriteBudgets(),
     )
     client, stream = trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery, client:

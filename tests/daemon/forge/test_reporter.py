@@ -54,8 +54,8 @@ async def run_reporter(harness, sender, later_ms=0, owner="acme"):
 
     member = harness.peer_harness
     member.wall_ms = max(run.submission.header.time_ms for run in member.replica.runs.all) + later_ms
-    duty = OwnerDuty(member.peer, parse_owner(owner, {}))
-    reporter = CommitReporter(member.peer, harness.service, duty, LocalSingletonTasks(), sender_for)
+    duty = OwnerDuty(member.peer.node, parse_owner(owner, {}))
+    reporter = CommitReporter(member.peer.node, harness.service, duty, LocalSingletonTasks(), sender_for)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reporter.run)
         yield reporter
@@ -175,7 +175,7 @@ async def test_an_unusable_proxy_stops_reporting_but_not_the_daemon(tmp_path, mo
     harness = ServiceHarness(tmp_path)
     run_reporter = CommitReportingService(
         ReportingSettings(("acme",), None),
-        harness.peer_harness.peer,
+        harness.peer_harness.peer.node,
         harness.service,
         LocalSingletonTasks(),
         find_no_access,
@@ -192,7 +192,11 @@ async def test_members_with_different_owners_report_concurrently(tmp_path, monke
     harness.peer_harness.wall_ms = 1_000
     others, ours = (
         CommitReportingService(
-            ReportingSettings((owner,), None), harness.peer_harness.peer, harness.service, singletons, find_no_access
+            ReportingSettings((owner,), None),
+            harness.peer_harness.peer.node,
+            harness.service,
+            singletons,
+            find_no_access,
         )
         for owner in ("bee", "acme")
     )

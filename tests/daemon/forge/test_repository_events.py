@@ -60,11 +60,11 @@ async def test_the_first_push_a_rollback_and_a_recreated_tag_all_run(harness: Re
 async def test_a_poll_waits_until_a_jobs_commit_through_the_api_is_recorded(harness: RepositoryHarness) -> None:
     work = await add(harness, f"on: push\n{JOBS}")
     (view,), ref, before = harness.service.list_repositories(), "refs/heads/main", work.git("rev-parse", "HEAD")
-    await record_job_edit(harness.peer, view.id, build_job_push_key(ref, "nonce"), EDIT_PENDING)
+    await record_job_edit(harness.peer.node, view.id, build_job_push_key(ref, "nonce"), EDIT_PENDING)
     by_job = work.commit({"a": "1"})
     await harness.poll()
-    await record_job_push(harness.peer, view.id, ref, before, by_job)
-    await record_job_edit(harness.peer, view.id, build_job_push_key(ref, "nonce"), "")
+    await record_job_push(harness.peer.node, view.id, ref, before, by_job)
+    await record_job_edit(harness.peer.node, view.id, build_job_push_key(ref, "nonce"), "")
     await harness.poll()
     by_person = work.commit({"a": "2"})
     await harness.poll()
@@ -93,7 +93,7 @@ async def test_a_jobs_commit_through_the_api_starts_nothing_even_if_its_id_is_ne
         host=host,
         credential="credential",
         transport=httpx.MockTransport(respond),
-        record_edit=partial(record_job_edit, harness.peer, view.id),
+        record_edit=partial(record_job_edit, harness.peer.node, view.id),
     ) as job:
         await job.call_api("PUT", "/repos/acme/app/contents/a", {})
     await harness.poll()
@@ -117,7 +117,7 @@ async def test_a_push_by_a_job_starts_nothing_but_hides_no_other_push(harness: R
     work = await add(harness, f"on: push\n{JOBS}")
     (view,) = harness.service.list_repositories()
     by_person, by_job = work.commit({"a": "1"}), work.commit({"a": "2"})
-    await record_job_push(harness.peer, view.id, "refs/heads/main", by_person, by_job)
+    await record_job_push(harness.peer.node, view.id, "refs/heads/main", by_person, by_job)
     await harness.poll()
     later = work.commit({"a": "3"})
     await harness.poll()

@@ -42,7 +42,7 @@ class SyncHarness(RepositoryHarness):
 
     async def sync(self, is_leader: bool = True) -> None:
         record = REPOSITORY.build_record("discovered")
-        cursors = build_cursors(self.peer, record.name)
+        cursors = build_cursors(self.peer.node, record.name)
         subscription = Subscription(
             record,
             (record.name,),

@@ -32,7 +32,7 @@ jobs:
 async def migrate(world: World, step: str, file: str) -> None:
     harness, node = world.harness, world.harness.node
     store = SharedStore(harness.replica, node.peer_harness.key)
-    sharing = SharedValueService(harness.peer, store, node.service.values, unix_ms)
+    sharing = SharedValueService(harness.peer.node, store, node.service.values, unix_ms)
     migration = MigrationService(harness.service.commands, sharing, harness.service.auditor)
     await migration.migrate(f"{world.github.url}/acme/app", "", step, (file,), is_dry_run=False)
 
@@ -89,15 +89,15 @@ jobs:
     (tmp_path / "go").touch()
     await wait_until(harness, lambda: all(map(runs.get_pending_approvals, by_event.values())))
     with pytest.raises(NotAllowed, match=r"deploy\.yml no longer runs here"):
-        await decide_approvals(harness.peer, by_event["push"], None, False, "")
+        await decide_approvals(harness.peer.node, by_event["push"], None, False, "")
     world.github.state.push("acme/app", {"a": "2"})  # the forge deploys it
     await migrate(world, "move", "deploy.yml")
     with pytest.raises(NotAllowed, match=r"deploy\.yml was left to the forge after this run began"):
-        await decide_approvals(harness.peer, by_event["push"], None, False, "")
-    await decide_approvals(harness.peer, by_event["push"], None, True, "")
+        await decide_approvals(harness.peer.node, by_event["push"], None, False, "")
+    await decide_approvals(harness.peer.node, by_event["push"], None, True, "")
     await node.wait_for_status(by_event["push"].id, "failure")
     rerun = runs.get((await node.service.rerun(by_event["push"].id, RerunRequest())).run)
     await wait_until(harness, lambda: bool(runs.get_pending_approvals(rerun)))
-    await decide_approvals(harness.peer, rerun, None, False, "")
-    await decide_approvals(harness.peer, by_event["pull_request"], None, False, "")  # its check may be required
+    await decide_approvals(harness.peer.node, rerun, None, False, "")
+    await decide_approvals(harness.peer.node, by_event["pull_request"], None, False, "")  # its check may be required
     await node.wait_for_status(by_event["pull_request"].id, "success")

@@ -43,7 +43,7 @@ async def test_a_rollback_waits_for_the_new_approvers(world: World, kind: str, i
     await node.wait_for_status(run, "success")
 
     store = SharedStore(harness.replica, node.peer_harness.key)
-    shared = SharedValueService(harness.peer, store, node.service.values, lambda: 1)
+    shared = SharedValueService(harness.peer.node, store, node.service.values, lambda: 1)
     # The member that reruns is an approver, so a reused result must not count as its approval.
     approvers = (harness.replica.me, world.get_person("bob").to_approver())
     await shared.set_environment(EnvironmentView("prod", "", (), (), approvers))

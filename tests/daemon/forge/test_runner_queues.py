@@ -27,7 +27,7 @@ def make_queues(
     environment = {"GITHUB_API_URL": scale_set.url, "GH_TOKEN": token, "PATH": ""}
     options = [RunnerConfig("acme", "coterie", 10, **options)]
     return RunnerQueues(
-        options, harness.peer_harness.peer, harness.submitter, LocalSingletonTasks(), "here", environment
+        options, harness.peer_harness.peer.node, harness.submitter, LocalSingletonTasks(), "here", environment
     )
 
 

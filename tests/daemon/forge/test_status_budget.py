@@ -46,13 +46,13 @@ async def test_a_job_costs_at_most_two_writes(world: World) -> None:
             if not reports or reports[-1].reports != wanted:
                 reports.append(CommitReport(commit, wanted, partial(node.service.fetch_steps, summaries=True)))
 
-    with trio.fail_after(RUN_S_MAX), world.harness.peer.changes.watch() as changes:
+    with trio.fail_after(RUN_S_MAX), world.harness.peer.node.changes.watch() as changes:
         await world.harness.poll()
         [run] = replica.runs.all
         observe()
         while not replica.runs.has_ended(run):
             if replica.runs.get_pending_approvals(run):
-                await decide_approvals(world.harness.peer, run, None, False, "")
+                await decide_approvals(world.harness.peer.node, run, None, False, "")
             await changes.wait()
             observe()
     host = parse_host(github.url, github.get_environment())

@@ -66,10 +66,10 @@ async def run_notifier(harness, target, singletons=None, note=None):
         display_name="https://…",
         scope=NotificationFilter(),
         replica=harness.peer_harness.replica,
-        watch=harness.peer_harness.peer.changes.watch,
+        watch=harness.peer_harness.peer.node.changes.watch,
         duties=singletons or LocalSingletonTasks(),
         summarize=ChangeSummarizer(harness.service, lambda peer: "here").summarize,
-        write_notes=note or harness.peer_harness.peer.write_notes,
+        write_notes=note or harness.peer_harness.peer.node.write_notes,
         send=target.send,
         get_names=lambda: ("home", "here"),
         started_ms=STARTED_MS,
@@ -194,7 +194,7 @@ async def test_a_failed_note_write_is_retried_without_resending(tmp_path, autoju
     async def note(topic, entries):
         if errors:
             raise errors.pop()
-        await harness.peer_harness.peer.write_notes(topic, entries)
+        await harness.peer_harness.peer.node.write_notes(topic, entries)
 
     async with run_notifier(harness, target, note=note):
         await trio.sleep(600)
@@ -209,7 +209,7 @@ async def test_a_change_that_another_member_already_sent_is_skipped(tmp_path, au
     async with run_notifier(harness, target) as notifier:
         await trio.sleep(BATCH_WINDOW_S / 2)
         (change,) = notifier._pending
-        await harness.peer_harness.peer.write_notes(TOPIC, {change.subject.key: f"failed {run}"})
+        await harness.peer_harness.peer.node.write_notes(TOPIC, {change.subject.key: f"failed {run}"})
         await trio.sleep(600)
     assert target.messages == []
 

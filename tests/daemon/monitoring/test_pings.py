@@ -94,7 +94,7 @@ async def test_one_member_is_elected_per_address():
     history.write(2, Note(PINGS_TOPIC, {f"a/{two}": "1", f"c/{two}": "1"}))
     harness = PeerHarness(history)
     async with harness.start():
-        election = PingElection(harness.peer)
+        election = PingElection(harness.peer.node)
         assert election.is_elected("b"), "no other member has published the address"
         await election.publish({"a", "b"})
         assert election.is_elected("a", two), "the other member is offline"
@@ -146,7 +146,7 @@ async def run_ping_service(harness, coterie=None, **schedules):
     targets = {name: parse_target(address) for name, address in schedules.items()}
     summarizer = ChangeSummarizer(harness.service, lambda _: "desk")
     pings = PingService(
-        None if coterie is None else parse_target(coterie), targets, harness.peer_harness.peer, summarizer
+        None if coterie is None else parse_target(coterie), targets, harness.peer_harness.peer.node, summarizer
     )
     async with harness.peer_harness.start() as nursery:
         nursery.start_soon(pings.run)
@@ -179,7 +179,7 @@ async def test_a_schedule_uses_its_own_address_or_the_wildcard(tmp_path, sent):
     async with run_ping_service(harness, nightly="https://a", **{"*": "https://b"}):
         for name, address in (("nightly", "https://a"), ("weekly", "https://b")):
             op = replace(NIGHTLY, trigger_key=TriggerKey(name, "schedule/x/1"), plan=harness.peer_harness.store_blob())
-            await harness.peer_harness.peer.submit(op)
+            await harness.peer_harness.peer.node.submit(op)
             assert await sent.receive() == (f"{address}/start", "")
         harness.peer_harness.runner.finish("t", TaskResult("failure", reason="disk full"))
         bodies = dict([await sent.receive(), await sent.receive()])

@@ -64,7 +64,7 @@ class PullRequest:
         provenance = replace(APP.build_provenance(), is_fetched=True, pull_request=7)
         peer.runner.finish("test", TaskResult(status, reason=f"{file} ended"))
         request = SubmitRequest(file, WORKFLOW, "pull_request", payload)
-        run_id = await peer.peer.submit(await harness.submitter.build_op(request, None, provenance=provenance))
+        run_id = await peer.peer.node.submit(await harness.submitter.build_op(request, None, provenance=provenance))
         await harness.wait_for_status(run_id, status)
         details = RunDetails(peer.replica.runs, harness.blobs, peer.blob_fetcher, lambda _: "")
         summarizer = ChangeSummarizer(harness.service, str, details)
@@ -81,7 +81,7 @@ async def open_pull_request(
 ) -> AsyncGenerator[PullRequest]:
     harness = ServiceHarness(directory)
     async with harness.peer_harness.start():
-        await save_repository(harness.service.peer, replace(APP, visibility=visibility))
+        await save_repository(harness.service.peer.node, replace(APP, visibility=visibility))
         yield PullRequest(harness, mode, link_url)
 
 

@@ -29,11 +29,11 @@ class CaughtUp:
 async def open_service(directory, history=None, number=1):
     node = PeerHarness(history, number)
     async with node.start():
-        yield node, OidcService(node.peer, KeyFile(directory / KEY_FILE), CaughtUp(), lambda: node.wall_ms)
+        yield node, OidcService(node.peer.node, KeyFile(directory / KEY_FILE), CaughtUp(), lambda: node.wall_ms)
 
 
 def sign(service: OidcService) -> str:
-    replica = service.peer.replica
+    replica = service.node
     return service.keys.sign({"sub": "x"}, read_keys(replica, replica.me)["active"].modulus)
 
 

@@ -44,7 +44,7 @@ async def test_events_are_durable_before_they_are_sent(autojump_clock: MockClock
     harness.network.on_sent = check
     harness.runner.finish("t", TaskResult("success"))
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         assert await wait_for_task_status(harness, run) == "success"
         await trio.sleep(1)
     assert len(harness.network.get_sent_events()) == 3  # the submission, the claim, the result
@@ -55,7 +55,7 @@ async def test_store_failure_stops_the_peer_and_sends_nothing(autojump_clock: Mo
 
     async def ask() -> None:
         try:
-            await harness.peer.submit(make_submit_op(harness))
+            await harness.peer.node.submit(make_submit_op(harness))
         except UserError as error:
             errors.append(error)
 
@@ -91,7 +91,7 @@ async def test_a_failing_store_starts_no_task(autojump_clock: MockClock, harness
     harness.store.before_append = fail_second
     with suppress(BaseExceptionGroup):
         async with harness.start():
-            await harness.peer.submit(make_submit_op(harness, "a", "b", "c"))
+            await harness.peer.node.submit(make_submit_op(harness, "a", "b", "c"))
             await trio.sleep(5)
             harness.runner.finish("a", TaskResult("success"))
             harness.runner.finish("b", TaskResult("success"))
@@ -140,7 +140,7 @@ async def test_past_deadline_does_not_starve_the_inbox(autojump_clock: MockClock
         harness.replica.deadline = lambda now: now.monotonic - 1
         for _ in range(3):
             with trio.fail_after(5), pytest.raises(NotFound):
-                await harness.peer.cancel(RunId("nothing"), "")
+                await harness.peer.node.cancel(RunId("nothing"), "")
 
 
 # -- members --------------------------------------------------------------------------------------------------------
@@ -149,7 +149,7 @@ async def test_past_deadline_does_not_starve_the_inbox(autojump_clock: MockClock
 async def test_sync_request_returns_all_missing_events(autojump_clock: MockClock) -> None:
     harness = PeerHarness(make_two_member_history(), slots=0)
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         request = SyncRequest((), bytes(32))
         await harness.peer.deliver(FrameReceived(OTHER, encode_message(request)))
         await wait_until_idle()
@@ -213,7 +213,7 @@ async def test_announcements_stay_ordered_across_a_restart_with_clock_rollback(
 
 async def test_submission_is_durable_before_it_is_acknowledged(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         assert run in {run_of(decode_stored_event(data)) for data in harness.read_stored_events()}
 
 
@@ -223,7 +223,7 @@ async def test_submission_requires_the_submit_role(autojump_clock: MockClock) ->
     harness = PeerHarness(author, 2)
     async with harness.start():
         with pytest.raises(NotAllowed):
-            await harness.peer.submit(make_submit_op(harness))
+            await harness.peer.node.submit(make_submit_op(harness))
 
 
 async def test_rejects_a_submission_that_peers_could_not_decode(
@@ -231,23 +231,23 @@ async def test_rejects_a_submission_that_peers_could_not_decode(
 ) -> None:
     async with harness.start():
         with pytest.raises(UserError):
-            await harness.peer.submit(replace(make_submit_op(harness), workflow="w" * 300))
+            await harness.peer.node.submit(replace(make_submit_op(harness), workflow="w" * 300))
         with pytest.raises(UserError):
-            await harness.peer.submit(make_submit_op(harness, *(f"t{number}" for number in range(TASKS_MAX + 1))))
+            await harness.peer.node.submit(make_submit_op(harness, *(f"t{number}" for number in range(TASKS_MAX + 1))))
     assert len(harness.read_stored_events()) == 1
 
 
 async def test_an_unknown_run_cannot_be_cancelled(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
         with pytest.raises(NotFound):
-            await harness.peer.cancel(RunId("nothing"), "")
+            await harness.peer.node.cancel(RunId("nothing"), "")
 
 
 async def test_request_times_out_if_the_peer_does_not_respond(autojump_clock: MockClock) -> None:
     harness = PeerHarness(peer=PeerSettings(answer_timeout_s=3.0))
     start = trio.current_time()
     with pytest.raises(TryLater):
-        await harness.peer.submit(make_submit_op(harness))  # it was never started
+        await harness.peer.node.submit(make_submit_op(harness))  # it was never started
     assert trio.current_time() - start == 3.0
 
 
@@ -255,6 +255,6 @@ async def test_cancelled_request_does_not_block_later_requests(autojump_clock: M
     async with harness.start():
         with trio.CancelScope() as scope:
             scope.cancel()
-            await harness.peer.submit(make_submit_op(harness))
+            await harness.peer.node.submit(make_submit_op(harness))
         await wait_until_idle()
-        assert await harness.peer.submit(make_submit_op(harness, "u"))
+        assert await harness.peer.node.submit(make_submit_op(harness, "u"))

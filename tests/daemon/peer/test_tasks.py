@@ -47,7 +47,7 @@ def harness() -> PeerHarness:
 async def test_a_task_runs_and_its_log_is_kept(autojump_clock: MockClock, harness: PeerHarness) -> None:
     harness.runner.finish("t", TaskResult("success", {"made": "it"}, started_ms=5, ended_ms=9))
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         assert await wait_for_task_status(harness, run) == "success"
     (done,) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
     assert (done.status, done.outputs, done.started_ms, done.ended_ms) == ("success", {"made": "it"}, 5, 9)
@@ -57,7 +57,7 @@ async def test_a_task_runs_and_its_log_is_kept(autojump_clock: MockClock, harnes
 
 async def test_steps_are_shown_while_they_run(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
-        await harness.peer.submit(make_submit_op(harness))
+        await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
         assert list(harness.peer.steps.values()) == ["the only step"]
         harness.runner.finish("t", TaskResult("success"))
@@ -75,7 +75,7 @@ async def test_a_running_step_has_a_valid_unicode_name(autojump_clock: MockClock
 
     harness.runner.work = work
     async with harness.start():
-        await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness)))
+        await wait_for_task_status(harness, await harness.peer.node.submit(make_submit_op(harness)))
     assert shown == ["a?"]
 
 
@@ -86,11 +86,11 @@ async def test_internal_error_fails_the_task_and_is_logged(autojump_clock: MockC
     harness.runner.work = crash
     async with harness.start():
         with capture_logs() as lines:
-            run = await harness.peer.submit(make_submit_op(harness))
+            run = await harness.peer.node.submit(make_submit_op(harness))
             assert await wait_for_task_status(harness, run) == "failure"
         harness.runner.work = None
         harness.runner.finish("u", TaskResult("success"))
-        again = await harness.peer.submit(make_submit_op(harness, "u"))
+        again = await harness.peer.node.submit(make_submit_op(harness, "u"))
         assert await wait_for_task_status(harness, again, "u") == "success"
     (done, _) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
     assert "ZeroDivisionError" in done.reason
@@ -109,7 +109,7 @@ async def test_user_error_releases_the_task(autojump_clock: MockClock, harness: 
 
     harness.runner.work = refuse
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         assert await wait_for_task_status(harness, run) == "success"
     (release,) = [op for op in iter_stored_ops(harness) if isinstance(op, Release)]
     assert release.reason == "the disk is full"
@@ -118,7 +118,7 @@ async def test_user_error_releases_the_task(autojump_clock: MockClock, harness: 
 
 async def test_task_with_an_unavailable_plan_is_released(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
-        await harness.peer.submit(replace(submit(), plan=MISSING_CID))
+        await harness.peer.node.submit(replace(submit(), plan=MISSING_CID))
         await trio.sleep(0.5)
     release = next(op for op in iter_stored_ops(harness) if isinstance(op, Release))
     assert "no reachable peer has blob" in release.reason
@@ -133,7 +133,7 @@ async def test_long_release_reason_is_truncated(autojump_clock: MockClock, harne
 
     harness.runner.work = refuse
     async with harness.start():
-        await harness.peer.submit(make_submit_op(harness))
+        await harness.peer.node.submit(make_submit_op(harness))
         await trio.sleep(0.5)
     releases = [
         op for data in harness.read_stored_events() for op in decode_stored_event(data).ops if isinstance(op, Release)
@@ -161,7 +161,7 @@ async def test_rejected_run_is_left_to_other_members_with_a_reason(
 
     harness.runner.work = refuse
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         await trio.sleep(600)
         record = harness.replica.state.run(run)
         assert record is not None
@@ -177,7 +177,7 @@ async def test_internal_error_details_are_not_replicated(autojump_clock: MockClo
 
     harness.runner.work = fail
     async with harness.start():
-        assert await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness))) == "failure"
+        assert await wait_for_task_status(harness, await harness.peer.node.submit(make_submit_op(harness))) == "failure"
     (done,) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
     assert done.reason == "internal error in the peer (ValueError); see its log for details"
 
@@ -194,7 +194,7 @@ async def test_a_full_disk_is_not_an_internal_error(
 
     harness.runner.work = fail
     async with harness.start():
-        assert await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness))) == "failure"
+        assert await wait_for_task_status(harness, await harness.peer.node.submit(make_submit_op(harness))) == "failure"
     (done,) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
     assert problem in done.reason
     assert hint in done.reason
@@ -203,9 +203,9 @@ async def test_a_full_disk_is_not_an_internal_error(
 
 async def test_a_cancelled_task_keeps_its_log(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
-        assert await harness.peer.cancel(run, "changed my mind") == run
+        assert await harness.peer.node.cancel(run, "changed my mind") == run
         await wait_until_idle()
         assert harness.runner.cancelled == ["t"]
         assert get_task_status(harness, run) == "cancelled"
@@ -237,10 +237,10 @@ async def test_cleanup_error_of_a_cancelled_task_does_not_crash_the_peer(
 
     harness.runner.work = work
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         await started.wait()
         if not peer_ends:
-            await harness.peer.cancel(run, "changed my mind")
+            await harness.peer.node.cancel(run, "changed my mind")
             await wait_until_idle()
             assert get_task_status(harness, run) == "cancelled"
 
@@ -250,9 +250,9 @@ async def test_a_peer_that_stops_does_not_wait_for_cancelled_tasks(
 ) -> None:
     harness.runner.cleans_up = True
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
-        await harness.peer.cancel(run, "changed my mind")
+        await harness.peer.node.cancel(run, "changed my mind")
         await wait_until_idle()
         assert harness.runner.cancelled == []
         start = trio.current_time()
@@ -263,7 +263,7 @@ async def test_a_peer_that_stops_does_not_wait_for_cancelled_tasks(
 
 async def test_stop_after_completion_is_ignored(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
         claim = harness.runner.started[0].claim
         harness.runner.finish("t", TaskResult("success"))
@@ -283,7 +283,7 @@ async def test_result_is_kept_when_the_log_cannot_be_stored(
     async with harness.start():
         op = make_submit_op(harness)
         monkeypatch.setattr(harness.files, "put_file", full)
-        run = await harness.peer.submit(op)
+        run = await harness.peer.node.submit(op)
         assert await wait_for_task_status(harness, run) == "success"
     (done,) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
     assert done.log is None
@@ -312,16 +312,16 @@ async def test_logs_job_start_and_end(
     harness.runner.finish("t", result)
     with capture_logs() as lines:
         async with harness.start():
-            await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness)))
+            await wait_for_task_status(harness, await harness.peer.node.submit(make_submit_op(harness)))
     assert select_job_logs(lines, "reason") == [("job started", None), (event, reason)]
 
 
 async def test_logs_who_cancelled_a_job(autojump_clock: MockClock, harness: PeerHarness) -> None:
     with capture_logs() as lines:
         async with harness.start():
-            run = await harness.peer.submit(make_submit_op(harness))
+            run = await harness.peer.node.submit(make_submit_op(harness))
             await harness.runner.wait_until_started(1)
-            await harness.peer.cancel(run, "changed my mind")
+            await harness.peer.node.cancel(run, "changed my mind")
             await wait_until_idle()
     assert select_job_logs(lines, "by", "reason")[1:] == [("job cancelled", "this machine", "changed my mind")]
 
@@ -329,7 +329,7 @@ async def test_logs_who_cancelled_a_job(autojump_clock: MockClock, harness: Peer
 async def test_logs_a_released_job(autojump_clock: MockClock, harness: PeerHarness) -> None:
     with capture_logs() as lines:
         async with harness.start():
-            await harness.peer.submit(make_submit_op(harness))
+            await harness.peer.node.submit(make_submit_op(harness))
             await harness.runner.wait_until_started(1)
             await harness.peer.stop(finish=False)
     assert select_job_logs(lines, "reason")[1:] == [("job released", "the peer is shutting down")]
@@ -338,7 +338,7 @@ async def test_logs_a_released_job(autojump_clock: MockClock, harness: PeerHarne
 async def test_logs_a_lost_lease(autojump_clock: MockClock, harness: PeerHarness) -> None:
     with capture_logs() as lines:
         async with harness.start():
-            run = await harness.peer.submit(make_submit_op(harness))
+            run = await harness.peer.node.submit(make_submit_op(harness))
             await harness.runner.wait_until_started(1)
             stop = StopTask(run, "t", harness.runner.started[0].claim, "another member's claim won", "lost")
             harness.peer._execute([stop])
@@ -351,7 +351,7 @@ async def test_logs_a_lost_lease(autojump_clock: MockClock, harness: PeerHarness
 
 async def test_stop_releases_tasks_and_announces_departure(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start():
-        await harness.peer.submit(make_submit_op(harness, "a", "b"))
+        await harness.peer.node.submit(make_submit_op(harness, "a", "b"))
         await harness.runner.wait_until_started(2)
         start = trio.current_time()
         await harness.peer.stop(finish=False)
@@ -381,7 +381,7 @@ async def test_stop_does_not_wait_for_a_change_notification(autojump_clock: Mock
     harness = PeerHarness(make_two_member_history())
     async with harness.start():
         await trio.sleep(30)
-        await harness.peer.submit(make_submit_op(harness))
+        await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
         for _ in range(200):
             harness.peer._inbox._send_channel.send_nowait(PeerConnected(key(9).peer_id))
@@ -406,7 +406,7 @@ async def test_stop_notifies_connected_members_directly(autojump_clock: MockCloc
 
 async def test_stop_can_wait_for_running_tasks(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async with harness.start() as nursery:
-        run = await harness.peer.submit(make_submit_op(harness, "a", "b", "c"))
+        run = await harness.peer.node.submit(make_submit_op(harness, "a", "b", "c"))
         await harness.runner.wait_until_started(2)
         nursery.start_soon(harness.peer.stop, True)
         await wait_until_idle()
@@ -430,7 +430,7 @@ async def test_stop_respects_its_timeout(autojump_clock: MockClock, finish: bool
     harness.runner.work = dawdle
     with trio.CancelScope() as scope:
         async with harness.start():
-            await harness.peer.submit(make_submit_op(harness))
+            await harness.peer.node.submit(make_submit_op(harness))
             await harness.runner.wait_until_started(1)
             start = trio.current_time()
             await harness.peer.stop(finish)
@@ -442,7 +442,7 @@ async def test_stop_respects_its_timeout(autojump_clock: MockClock, finish: bool
 async def test_tasks_that_miss_the_stop_timeout_are_released(autojump_clock: MockClock) -> None:
     harness = PeerHarness(peer=PeerSettings(stop_timeout_s=8.0))
     async with harness.start():
-        await harness.peer.submit(make_submit_op(harness))
+        await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
         await harness.peer.stop(finish=True)
         assert harness.runner.cancelled == ["t"]
@@ -452,7 +452,7 @@ async def test_tasks_that_miss_the_stop_timeout_are_released(autojump_clock: Moc
 async def test_a_removed_peer_does_not_wait_for_its_tasks(autojump_clock: MockClock) -> None:
     harness = PeerHarness()
     async with harness.start():
-        await harness.peer.submit(make_submit_op(harness))
+        await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
         harness.peer.removal, started_at = "office removed this machine", trio.current_time()
         await harness.peer.stop(finish=True)
@@ -463,7 +463,7 @@ async def test_a_removed_peer_does_not_wait_for_its_tasks(autojump_clock: MockCl
 async def test_restarted_peer_releases_its_old_claims(autojump_clock: MockClock) -> None:
     harness = PeerHarness()
     async with harness.start():
-        run = await harness.peer.submit(make_submit_op(harness))
+        run = await harness.peer.node.submit(make_submit_op(harness))
         await harness.runner.wait_until_started(1)
     restarted = PeerHarness(harness.author, store=harness.store)
     restarted.store_blob()

@@ -41,7 +41,7 @@ class RetentionHarness:
         )
         self.collector = BlobCollector(
             inventory=self.inventory,
-            changes=peer_harness.peer.changes,
+            changes=peer_harness.peer.node.changes,
             blobs=self.node.blobs,
             logs=self.node.logs,
             quotas=peer_harness.blob_fetcher.quotas,

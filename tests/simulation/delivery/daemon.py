@@ -65,13 +65,13 @@ class RepositoryDaemon:
         machine, directory, key = self.machine, self._directory, self.machine.settings.key
         values = ValueStores.in_directory(directory, machine.wall_ms)
         submitter = Submitter(peer.replica, machine.files, values, ActionSources(), directory / "called", key)
-        registry = WorkflowRegistry(peer, machine.files, fetcher, submitter, self._copy_blobs)
-        automatic = AutomaticSubmitter(peer, self._copy_blobs)
-        starter = RunStarter(peer, registry, automatic, machine.files, directory / "commits")
+        registry = WorkflowRegistry(peer.node, machine.files, fetcher, submitter, self._copy_blobs)
+        automatic = AutomaticSubmitter(peer.node, self._copy_blobs)
+        starter = RunStarter(peer.node, registry, automatic, machine.files, directory / "commits")
         settings = RepositorySettings(directory, POLL_INTERVAL_S)
         service = self.service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
         planner = RerunPlanner(key, peer.replica, machine.files, fetcher, values, submitter)
-        self.people = PersonActions(peer, service, planner)
+        self.people = PersonActions(peer.node, service, planner)
         service.sync.serve_comments = CommentCommands(self.people).serve
         transport = httpx.MockTransport(partial(self.mirror.forge.handle_request, machine.name))
         service.clients.http = httpx.AsyncClient(transport=transport, trust_env=False)

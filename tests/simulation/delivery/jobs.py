@@ -22,7 +22,7 @@ Outcome = Literal["accepted", "rejected", "lost"]
 async def push_as_job(world: World, peer: Peer, commit: str, outcome: Outcome, guard: LoopGuard | None = None) -> None:
     """Push to GENERATED through the relay on `peer`. Raise RelayError or UserError if it refuses."""
     forge, [repository] = world.forge, peer.replica.coterie.repositories
-    recorder = PushRecorder(peer, repository.id, guard)
+    recorder = PushRecorder(peer.node, repository.id, guard)
     update = RefUpdate(GENERATED, forge.newest.refs.get(GENERATED, ""), commit)
     await recorder.require_no_loop()
     await recorder.record(update)

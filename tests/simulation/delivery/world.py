@@ -78,7 +78,9 @@ class World:
         peer = self.swarm.machines[self.pollers[0]].peer
         assert peer is not None
         [repository] = peer.replica.coterie.repositories
-        return next(item for item in self.swarm.machines.values() if item.peer_id == elect_leader(peer, repository))
+        return next(
+            item for item in self.swarm.machines.values() if item.peer_id == elect_leader(peer.node, repository)
+        )
 
     def pause_after_fetch(self, fault: Pause) -> None:
         """Suspend a machine once it has next fetched a change."""
@@ -101,7 +103,7 @@ class World:
                     commit = self.checker.get_trigger(founder, run).commit
                     self.checker.approved_at.setdefault(commit, self.swarm.medium.now())
                     with suppress(UserError):  # it is approved already, or has been replaced
-                        await peer.decide(run.id, APPROVAL_TASK, False, "")
+                        await peer.node.decide(run.id, APPROVAL_TASK, False, "")
 
     def deliver_to_all(self, payload: Document) -> None:
         for daemon in self.daemons.values():

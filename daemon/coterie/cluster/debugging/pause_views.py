@@ -7,13 +7,13 @@ from coterie.cluster.views import RUN_CHARS_SHOWN, PauseView
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import PAUSES_TOPIC
 from coterie_protocols.scheduling.pauses import PauseNote, read_pauses
 from coterie_protocols.scheduling.run import Run
 
 
-def list_pauses(replica: Replica) -> list[tuple[PeerId, PauseView]]:
+def list_pauses(replica: ReplicaQueries) -> list[tuple[PeerId, PauseView]]:
     """Return every pause with the member that runs the job."""
     run_ids = {RunId(note.run): None for _, note in read_pauses(replica.coterie.get_notes(PAUSES_TOPIC))}
     return [
@@ -25,7 +25,7 @@ def list_pauses(replica: Replica) -> list[tuple[PeerId, PauseView]]:
     ]
 
 
-def list_task_pauses(replica: Replica, run: Run, task: str) -> tuple[PauseView, ...]:
+def list_task_pauses(replica: ReplicaQueries, run: Run, task: str) -> tuple[PauseView, ...]:
     """Return the pauses that the holder of a task's claim reports."""
     if run.submission is None or not run.submission.op.is_debug:
         return ()

@@ -18,7 +18,7 @@ import trio
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.formats.debug_protocol import OpenShell, Request, Resume, RunCommand, touches_job
 from coterie.formats.humanize import truncate_to_fit
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.debugger import Debugger, PausedJob, PauseRules
 from coterie_protocols.clock.ops import RULES_V3, RunId
 from coterie_protocols.effects import StartTask
@@ -46,7 +46,7 @@ class _Entry:
 class PausedJobs:
     """Lists the paused jobs for the other members, and serves the clients that may attach to them."""
 
-    peer: Peer
+    node: Node
     audit_log: JobAuditLog
     get_policy: Callable[[], Policy]
     wall_ms: Callable[[], int]
@@ -59,7 +59,7 @@ class PausedJobs:
         Other members restrict a debug run because of its op, and this machine because of its plan, so both must have
         the mark.
         """
-        run = self.peer.replica.runs.get(task.run)
+        run = self.node.runs.get(task.run)
         op = run.submission.op if run and run.submission else None
         if not pause_s or op is None or not op.is_debug or op.rules < RULES_V3:
             return None
@@ -75,18 +75,18 @@ class PausedJobs:
         )
         self._entries[note.id] = _Entry(job, task, next(slot for slot in count() if slot not in taken), note)
         log.info("job paused", run=task.run, job=name, step=pause.step)
-        self.peer.changes.notify(task.run)
+        self.node.changes.notify(task.run)
 
     def remove(self, task: StartTask, job: PausedJob) -> None:
         self._entries = {pause: entry for pause, entry in self._entries.items() if entry.job is not job}
-        self.peer.changes.notify(task.run)
+        self.node.changes.notify(task.run)
 
     def authorize(self, member: PeerId, pause: str) -> None:
         """Raise NotFound if a pause has ended, and NotAllowed if a member may not attach to it."""
-        entry, members, policy = self._entries.get(pause), self.peer.replica.members, self.get_policy()
+        entry, members, policy = self._entries.get(pause), self.node.members, self.get_policy()
         if entry is None:
             raise NotFound("the job is no longer paused")
-        requester, machine = entry.task.submitter, members.get_name(self.peer.replica.me)
+        requester, machine = entry.task.submitter, members.get_name(self.node.me)
         is_admin = members.may(member, "admin")
         if not is_admin and member == requester and not members.may(member, "submit"):
             raise NotAllowed("attaching needs the `submit` role, which you no longer have", "ask an admin for it")
@@ -110,7 +110,7 @@ class PausedJobs:
             nursery.cancel_scope.cancel()
 
     async def _cancel_on_revocation(self, member: PeerId, pause: str, session: trio.CancelScope) -> None:
-        with self.peer.changes.watch() as changes, suppress(NotFound):  # the job itself reports the end of a pause
+        with self.node.changes.watch() as changes, suppress(NotFound):  # the job itself reports the end of a pause
             try:
                 while True:
                     self.authorize(member, pause)
@@ -128,15 +128,15 @@ class PausedJobs:
         """Keep this machine's notes and the run views up to date, and end the pauses that would delay maintenance."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_stop)
-            with self.peer.changes.watch() as changes:
+            with self.node.changes.watch() as changes:
                 known = set[PauseNote]()
                 while True:
                     changes.pending.clear()  # only the wakeup matters, not which runs have changed
                     self._abandon_if_unavailable()
                     await self._publish()
-                    current = {note for _, note in read_pauses(self.peer.replica.coterie.get_notes(PAUSES_TOPIC))}
+                    current = {note for _, note in read_pauses(self.node.coterie.get_notes(PAUSES_TOPIC))}
                     if changed := {RunId(note.run) for note in known ^ current}:
-                        self.peer.changes.notify(*changed)
+                        self.node.changes.notify(*changed)
                     known = current
                     await changes.wait()
 
@@ -149,7 +149,7 @@ class PausedJobs:
             return
         reasons = {
             "the daemon is stopping": self.stopping.is_set(),
-            "the machine is draining": self.peer.replica.local.is_drain_requested,
+            "the machine is draining": self.node.local.is_drain_requested,
             "the machine's policy no longer allows shells": not self.get_policy().shells,
         }
         if reason := next(filter(reasons.get, reasons), ""):
@@ -157,17 +157,15 @@ class PausedJobs:
                 entry.job.abandon(reason)
 
     async def _publish(self) -> None:
-        replica = self.peer.replica
-        notes = replica.coterie.get_notes(PAUSES_TOPIC)
-        published = {key: note.text for key, note in notes.items() if key.endswith(replica.me)}
+        node = self.node
+        notes = node.coterie.get_notes(PAUSES_TOPIC)
+        published = {key: note.text for key, note in notes.items() if key.endswith(node.me)}
         current = dict.fromkeys(published, "")
-        current |= {
-            format_pause_key(entry.slot, replica.me): encode_pause(entry.note) for entry in self._entries.values()
-        }
+        current |= {format_pause_key(entry.slot, node.me): encode_pause(entry.note) for entry in self._entries.values()}
         changed = {key: text for key, text in current.items() if published.get(key) != text}
-        if changed and replica.local.may("work"):
+        if changed and node.local.may("work"):
             try:
-                await self.peer.write_notes(PAUSES_TOPIC, changed)
+                await self.node.write_notes(PAUSES_TOPIC, changed)
             except UserError as error:
                 log.warning("cannot list the paused jobs for the other members", reason=error.message)
 

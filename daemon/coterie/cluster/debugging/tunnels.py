@@ -42,11 +42,11 @@ class ShellTunnels:
 
         UserError is raised only before `accept` is called.
         """
-        replica = self.paused_jobs.peer.replica
-        holder = next((member for member, view in list_pauses(replica) if (view.run, view.id) == (run, pause)), None)
+        node = self.paused_jobs.node
+        holder = next((member for member, view in list_pauses(node) if (view.run, view.id) == (run, pause)), None)
         if holder is None:
             raise NotFound("the job is no longer paused")
-        if holder == replica.me:
+        if holder == node.me:
             self.paused_jobs.authorize(holder, pause)
             await self.paused_jobs.serve(holder, pause, await accept(""))
             return
@@ -61,7 +61,7 @@ class ShellTunnels:
                     return
             except (Unreachable, trio.BrokenResourceError, BadMessage) as error:
                 problem = str(error).removeprefix(f"{holder}: ")
-        raise TryLater(f"cannot reach {replica.members.get_name(holder)}: {problem}", "see: coterie peer list")
+        raise TryLater(f"cannot reach {node.members.get_name(holder)}: {problem}", "see: coterie peer list")
 
     async def handle_stream(self, member: PeerId, stream: trio.abc.Stream) -> None:
         """Serve another member's client."""

@@ -12,7 +12,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import Cid, PeerId, UntrustedOrigin
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import get_gate, is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
@@ -52,7 +52,7 @@ def read_trigger(blobs: Blobs, plan: Cid, event: str) -> PlannedTrigger | None:
     return trigger
 
 
-def read_undeclared_trigger(blobs: Blobs, replica: Replica, run: Run) -> PlannedTrigger | None:
+def read_undeclared_trigger(blobs: Blobs, replica: ReplicaQueries, run: Run) -> PlannedTrigger | None:
     """Return the trigger of a run with untrusted code that its op does not declare. Lists read no other plans.
 
     Pollers before 0.4.0 declare neither the origin nor the tree.
@@ -68,7 +68,7 @@ def read_undeclared_trigger(blobs: Blobs, replica: Replica, run: Run) -> Planned
     return _undeclared.get(op.plan)
 
 
-def explain_authority(replica: Replica, run: Run, trigger: PlannedTrigger | None) -> str:
+def explain_authority(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> str:
     """Return what the jobs of a run may do, and who asked for them. The cache scopes require the plan's `trigger`."""
     assert run.submission is not None, "only submitted runs are shown"
     op, repositories = run.submission.op, replica.coterie.repositories
@@ -86,13 +86,13 @@ def explain_authority(replica: Replica, run: Run, trigger: PlannedTrigger | None
     return f"{authority.describe()}{caches}{exception}{requested}"
 
 
-def _format_older_workers_caveat(replica: Replica) -> str:
+def _format_older_workers_caveat(replica: ReplicaQueries) -> str:
     members = replica.members
     has_older_worker = any(members.may(peer, "work") for peer in members.find_older_than(UNTRUSTED_CODE_VERSION))
     return " (older members do not enforce these limits)" if has_older_worker else ""
 
 
-def name_requesters(replica: Replica, run_id: RunId, trigger: PlannedTrigger | None) -> str:
+def name_requesters(replica: ReplicaQueries, run_id: RunId, trigger: PlannedTrigger | None) -> str:
     """Return who asked for a run's first attempt and who reran it, or "" if that is unknown."""
     runs, run = replica.runs, replica.runs.get(run_id)
     if run is None or run.submission is None:
@@ -108,12 +108,12 @@ def name_requesters(replica: Replica, run_id: RunId, trigger: PlannedTrigger | N
     return ", rerun by ".join(filter(None, (names, name_initiators(replica, tuple(repeaters)))))
 
 
-def name_initiators(replica: Replica, initiators: Sequence[PeerId | Person]) -> str:
+def name_initiators(replica: ReplicaQueries, initiators: Sequence[PeerId | Person]) -> str:
     names = [item.login if isinstance(item, Person) else replica.members.get_name(item) for item in initiators]
     return format_names(names) if names else ""
 
 
-def list_authority_warnings(replica: Replica, run: Run, trigger: PlannedTrigger | None) -> tuple[str, ...]:
+def list_authority_warnings(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> tuple[str, ...]:
     """Warn if older members could take the jobs of an untrusted run, or if a rerun lacks what its first run had."""
     warnings: list[str] = []
     if ((trigger and trigger.origin) or _may_be_untrusted(replica, run)) and (
@@ -138,7 +138,7 @@ def list_authority_warnings(replica: Replica, run: Run, trigger: PlannedTrigger 
     return tuple(warnings)
 
 
-def _may_be_untrusted(replica: Replica, run: Run) -> bool:
+def _may_be_untrusted(replica: ReplicaQueries, run: Run) -> bool:
     """Return whether a run has untrusted code or asks to approve some.
 
     Older members do not record who wrote a pull request.
@@ -153,7 +153,7 @@ def _may_be_untrusted(replica: Replica, run: Run) -> bool:
     )
 
 
-def _needs_approval_without_fetch(replica: Replica, run: Run, original: Run) -> bool:
+def _needs_approval_without_fetch(replica: ReplicaQueries, run: Run, original: Run) -> bool:
     """Return whether a rerun asks for an approval, although it no longer counts as a commit that a poller fetched."""
     if run is original or not any(map(get_gate, run.specs.values())):
         return False
@@ -161,7 +161,7 @@ def _needs_approval_without_fetch(replica: Replica, run: Run, original: Run) -> 
     return first is not None and first.is_fetched and not (current and current.is_fetched)
 
 
-def describe_unsafe_members(replica: Replica) -> str:
+def describe_unsafe_members(replica: ReplicaQueries) -> str:
     """Name the older members that can run or start the jobs of forks and Dependabot. Return "" if there are none."""
     members = replica.members
     older = members.find_older_than(UNTRUSTED_CODE_VERSION)

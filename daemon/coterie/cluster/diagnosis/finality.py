@@ -4,11 +4,11 @@ from collections.abc import Iterable
 
 from coterie.formats.humanize import format_names
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 
 
-def explain_finality(replica: Replica, run: Run) -> str:
+def explain_finality(replica: ReplicaQueries, run: Run) -> str:
     """Return what a user should know about the finality of a run, or an empty string if all is well."""
 
     def list_names(peers: Iterable[PeerId]) -> str:

@@ -10,7 +10,7 @@ from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
@@ -22,7 +22,7 @@ from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 NOT_ACCEPTING_JOBS: Final = "is not accepting jobs: run `coterie status` on it"
 
 
-def find_rejections(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, ...]:
+def find_rejections(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> tuple[ObstacleView, ...]:
     """Return why each member with the `work` role rejects a task.
 
     The result is empty if some member may run the task, or if no member is accepting jobs at all. It is also empty for
@@ -42,7 +42,7 @@ def find_rejections(spec: TaskSpec, replica: Replica, run: Run) -> tuple[Obstacl
     return _group_obstacles(reasons) if any(reason != NOT_ACCEPTING_JOBS for _, reason in reasons) else ()
 
 
-def _find_closest_machine(spec: TaskSpec, replica: Replica) -> PeerId | None:
+def _find_closest_machine(spec: TaskSpec, replica: ReplicaQueries) -> PeerId | None:
     """Return the member that comes closest to fitting a task, if the task fits nowhere only because of its size."""
     capacity, coverage = replica.capacity, dict[PeerId, float]()
     plain_labels = [label for label in spec.labels if not parse_resource_label(label)]
@@ -64,7 +64,9 @@ def _describe_amounts(amounts: Resources, request: Resources) -> str:
     return ", ".join(text for requested, text in descriptions if requested)
 
 
-def _explain_shortage(replica: Replica, peer: PeerId, spec: TaskSpec, reserved: Mapping[PeerId, Resources]) -> str:
+def _explain_shortage(
+    replica: ReplicaQueries, peer: PeerId, spec: TaskSpec, reserved: Mapping[PeerId, Resources]
+) -> str:
     """Return which resources a member lacks because of its running jobs, or an empty string if the task fits now."""
     machine = replica.capacity.get_machine(peer)
     if machine is None:
@@ -74,7 +76,9 @@ def _explain_shortage(replica: Replica, peer: PeerId, spec: TaskSpec, reserved: 
     return f"has {_describe_amounts(available, shortage)} unreserved" if shortage else ""
 
 
-def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, int]) -> tuple[ObstacleView, ...]:
+def find_obstacles(
+    replica: ReplicaQueries, run: Run, task: str, free: Mapping[PeerId, int]
+) -> tuple[ObstacleView, ...]:
     """Return what prevents each machine from running a task. `free` maps peers to their free slots."""
     spec = run.specs.get(task)
     if spec is None:  # The job belongs to a run that is claimed as a single task.
@@ -91,7 +95,7 @@ def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, 
     )
 
 
-def explain_placement(claim: ClaimRecord, replica: Replica) -> str:
+def explain_placement(claim: ClaimRecord, replica: ReplicaQueries) -> str:
     """Explain why a job went to its machine, from what that machine recorded in its claim."""
     placement, name_of = claim.op.placement, replica.members.get_name
     if placement is None:
@@ -105,7 +109,7 @@ def explain_placement(claim: ClaimRecord, replica: Replica) -> str:
     return "\n".join((summary, *reasons))
 
 
-def _explain_unavailable(replica: Replica, peer: PeerId, free: int) -> str:
+def _explain_unavailable(replica: ReplicaQueries, peer: PeerId, free: int) -> str:
     """Return why an eligible machine cannot run a job now, or an empty string if it can."""
     if not replica.members.is_online(peer):
         return "is offline"
@@ -127,7 +131,7 @@ def _group_obstacles(reasons: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleVie
     )
 
 
-def _check_workers(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
+def _check_workers(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> Iterator[tuple[PeerId, str]]:
     """Yield each member with the `work` role and its reason for rejecting the task, which is empty if it has none."""
     if get_gate(spec) is not None:
         spec = replace(spec, labels=())  # These labels name the approvers; the job's own labels apply after approval.
@@ -137,7 +141,7 @@ def _check_workers(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple
     )
 
 
-def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
+def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: ReplicaQueries, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
     capacity = replica.capacity
     missing_labels = [label for label in spec.requested_labels if not capacity.offers(peer, [label])]
@@ -177,7 +181,7 @@ def _format_limit(reached: MemberUsage) -> str:
     return f"{reached.used:,} tasks are {reached.limit}, and the per-member limit is {reached.quota:,}"
 
 
-def explain_queued(view: TaskView, replica: Replica, run: Run, *, is_rejected: bool = False) -> str:
+def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_rejected: bool = False) -> str:
     """Explain why an open task has not been claimed, based on this peer's state."""
     if not view.ready:
         return ""
@@ -199,7 +203,7 @@ def explain_queued(view: TaskView, replica: Replica, run: Run, *, is_rejected: b
     return _explain_unclaimed(eligible, replica, run) or _explain_resource_wait(eligible, view.spec, replica)
 
 
-def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: Replica) -> str:
+def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: ReplicaQueries) -> str:
     """Explain which resources a task is waiting for. Return an empty string if a member with a free slot has them."""
     if not any(map(parse_resource_label, spec.labels)):
         return ""
@@ -212,7 +216,7 @@ def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: 
     return f"waiting for resources: {'; '.join(details)}"
 
 
-def _explain_unclaimed(eligible: Sequence[PeerId], replica: Replica, run: Run) -> str:
+def _explain_unclaimed(eligible: Sequence[PeerId], replica: ReplicaQueries, run: Run) -> str:
     """Explain why no eligible member has claimed a task. Return an empty string if one is about to."""
     capacity, name_of = replica.capacity, replica.members.get_name
     accepting = [peer for peer in eligible if capacity.get_slots(peer)]
@@ -230,7 +234,7 @@ def _explain_unclaimed(eligible: Sequence[PeerId], replica: Replica, run: Run) -
     return f"{reason}{'; offline' if online else ''}: {format_names(offline)}" if offline else reason
 
 
-def _explain_busy(online: Sequence[PeerId], replica: Replica, run: Run) -> str:
+def _explain_busy(online: Sequence[PeerId], replica: ReplicaQueries, run: Run) -> str:
     """Explain why the given online members cannot claim another task now."""
     assert run.submission is not None, "only submitted runs are shown"
     capacity, submission = replica.capacity, run.submission
@@ -248,7 +252,7 @@ def _explain_busy(online: Sequence[PeerId], replica: Replica, run: Run) -> str:
     return ""
 
 
-def _explain_worker_wait(tags: Tags, view: TaskView, replica: Replica, run: Run) -> str:
+def _explain_worker_wait(tags: Tags, view: TaskView, replica: ReplicaQueries, run: Run) -> str:
     """Explain which worker a task is waiting for."""
     capacity, name_of = replica.capacity, replica.members.get_name
     online = replica.members.online

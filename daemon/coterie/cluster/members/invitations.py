@@ -29,7 +29,7 @@ from coterie_protocols.membership.invitation import (
     invitation_to_text,
     shorten_invitation,
 )
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class InvitationTerms:
 
 def make_invitation(
     key: SigningKey,
-    replica: Replica,
+    replica: ReplicaQueries,
     terms: InvitationTerms,
     contacts: Sequence[MemberContact],
     invitee: str = "",

@@ -5,13 +5,13 @@ from typing import Final
 
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, REMOVALS_VERSION
 
 DATE_CHARS: Final = len("2026-12-23")
 
 
-def describe_pruning_blocker(replica: Replica) -> str | None:
+def describe_pruning_blocker(replica: ReplicaQueries) -> str | None:
     """Describe what prevents this machine from pruning old runs. Return None if nothing does."""
     blocker = replica.log.find_pruning_blocker()
     if blocker is None:
@@ -43,7 +43,7 @@ def describe_pruning_blocker(replica: Replica) -> str | None:
             )
 
 
-def describe_outdated_members(replica: Replica) -> dict[PeerId, str]:
+def describe_outdated_members(replica: ReplicaQueries) -> dict[PeerId, str]:
     """Return a message for each member whose outdated release currently causes a problem."""
     members = replica.members
     versions = {peer: version for peer in sorted(members) if (version := members.get_status(peer).version) is not None}

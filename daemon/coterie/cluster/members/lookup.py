@@ -5,13 +5,13 @@ from typing import Final
 
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 ID_SUFFIX_CHARS_MIN: Final = 6
 """The minimum length of a suffix that identifies a peer ID."""
 
 
-def find_member(replica: Replica, text: str, *, include_former: bool = False) -> PeerId:
+def find_member(replica: ReplicaQueries, text: str, *, include_former: bool = False) -> PeerId:
     """Find a member by name, ID or ID suffix."""
     members, former = replica.members, replica.members.former
     matches = _match_members(replica, text, (*members, *(former if include_former else ())))
@@ -26,7 +26,7 @@ def find_member(replica: Replica, text: str, *, include_former: bool = False) ->
     raise NotFound(f"member {text!r} not found", "see: coterie peer list")
 
 
-def _match_members(replica: Replica, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
+def _match_members(replica: ReplicaQueries, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
     """Members choose their own names, so a name never takes precedence over an ID or its suffix."""
     suffix = text.removeprefix("…")
     return [peer for peer in candidates if peer == text] or [

@@ -39,7 +39,7 @@ from coterie_protocols.membership.invitation import (
     derive_invite_key,
     invitation_to_text,
 )
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.workers import is_singleton_task
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
@@ -61,8 +61,8 @@ class MembershipService:
     older_releases: OldReleaseTracker
 
     @property
-    def _replica(self) -> Replica:
-        return self.peer.replica
+    def _replica(self) -> ReplicaQueries:
+        return self.peer.node
 
     async def remove(self, name: str, since: str, reason: str) -> RemovalView:
         """Remove a member, invalidating its events from the event or run `since` onward. May raise UserError."""
@@ -150,7 +150,7 @@ class MembershipService:
     async def drain(self, name: str, on: bool, keep: bool) -> DrainView:
         """Start or stop draining a member, or this machine if `name` is empty. May raise UserError."""
         member = find_member(self._replica, name) if name else self._replica.me
-        with self.peer.changes.watch() as changes, trio.move_on_after(DRAIN_ACK_TIMEOUT_S):
+        with self.peer.node.changes.watch() as changes, trio.move_on_after(DRAIN_ACK_TIMEOUT_S):
             await self.peer.drain(member, on=on, keep=keep)
             while self._replica.capacity.is_draining(member) != on:
                 await anext(changes)

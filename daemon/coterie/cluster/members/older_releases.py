@@ -5,7 +5,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.members.lagging_members import describe_outdated_members
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.events import Store
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.messages import REMOVALS_VERSION
@@ -18,14 +18,14 @@ METADATA_KEY: Final = "older-releases"
 class OldReleaseTracker:
     """Persists which members reported an old protocol version when they were last seen."""
 
-    def __init__(self, peer: Peer, store: Store) -> None:
-        self._peer = peer
+    def __init__(self, node: Node, store: Store) -> None:
+        self._node = node
         self._store = store
         self._saved = frozenset(map(PeerId, (store.get_metadata(METADATA_KEY) or "").split()))
 
     def get_members(self) -> frozenset[PeerId]:
         """Return the members that are known to run an old release."""
-        members = self._peer.replica.members
+        members = self._node.members
         versions = {peer: members.get_status(peer).version for peer in members}
         return frozenset(
             peer
@@ -36,9 +36,9 @@ class OldReleaseTracker:
     async def run(self) -> None:
         """Track the members' versions, and log those that need an upgrade, until cancelled."""
         logged = set[PeerId]()
-        with self._peer.changes.watch() as changes:
+        with self._node.changes.watch() as changes:
             while True:
-                messages = describe_outdated_members(self._peer.replica)
+                messages = describe_outdated_members(self._node)
                 for member in messages.keys() - logged:
                     log.warning(messages[member], peer=member, hint="upgrade Coterie on that machine")
                 logged = set(messages)

@@ -16,7 +16,7 @@ from coterie.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted, parse_recipients_untrusted
 
 BLOBS_READ_MAX: Final = 1_000
@@ -31,7 +31,7 @@ class SealedBlob:
     author: PeerId
 
 
-async def list_sealed_blobs(replica: Replica) -> list[SealedBlob]:
+async def list_sealed_blobs(replica: ReplicaQueries) -> list[SealedBlob]:
     """Return the blobs of all registered workflows and the plans of recent runs."""
     sealed_blobs = [
         SealedBlob(registration.op.workflow, registration.header.author)

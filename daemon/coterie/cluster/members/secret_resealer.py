@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import structlog
 import trio
 
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Register
 from coterie_protocols.errors import BadMessage, UserError
@@ -29,29 +29,29 @@ log = structlog.get_logger(__name__)
 class SecretResealer:
     """Reseals the workflows that were registered by the local peer, whose signing key is `key`."""
 
-    peer: Peer
+    node: Node
     blobs: Blobs
     key: SigningKey
 
     async def run(self) -> None:
         """Check the registrations at startup and after each removal, until cancelled."""
         handled = frozenset[PeerId]()
-        with self.peer.changes.watch() as changes:
+        with self.node.changes.watch() as changes:
             while True:
-                former = frozenset(self.peer.replica.members.former)
-                if former - handled and self.peer.replica.me not in former:
+                former = frozenset(self.node.members.former)
+                if former - handled and self.node.me not in former:
                     await self._reseal_all(former)
                     handled = former
                 changes.pending.clear()
                 await changes.wait()
 
     async def _reseal_all(self, former: frozenset[PeerId]) -> None:
-        for name, registration in tuple(self.peer.replica.coterie.registrations.items()):
-            if registration.header.author != self.peer.replica.me:
+        for name, registration in tuple(self.node.coterie.registrations.items()):
+            if registration.header.author != self.node.me:
                 continue
             try:
                 if op := self._reseal(registration.op, former):
-                    await self.peer.register(op)
+                    await self.node.register(op)
                     log.info("resealed the secrets of a registered workflow", workflow=name)
             except (BadMessage, UserError, OSError) as error:
                 log.warning(
@@ -69,7 +69,7 @@ class SecretResealer:
             workflow = decode_registration_untrusted(file.read())
         if not workflow.secrets or former.isdisjoint(parse_recipients_untrusted(workflow.secrets)):
             return None
-        me, readers = self.peer.replica.me, self.peer.replica.members.find_with_role("work", "submit")
+        me, readers = self.node.me, self.node.members.find_with_role("work", "submit")
         values = open_sealed_untrusted(workflow.secrets, me, self.key)
         sealed = seal(values, me, readers, secrets.token_bytes(RANDOM_BYTES))
         return replace(op, workflow=self.blobs.put(encode_registration(replace(workflow, secrets=sealed))))

@@ -7,7 +7,7 @@ import trio
 
 from coterie.peer.peer import Peer
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 HANDOVER_TIMEOUT_S: Final = 10.0
 """How long a request waits for the current voters to hand over."""
@@ -41,7 +41,7 @@ class VotersView:
     schema: Literal["coterie.voters/1"] = "coterie.voters/1"
 
 
-def build_voters_view(replica: Replica) -> VotersView:
+def build_voters_view(replica: ReplicaQueries) -> VotersView:
     finality, get_name = replica.finality, replica.members.get_name
 
     def describe(peers: tuple[PeerId, ...]) -> tuple[VoterView, ...]:
@@ -61,10 +61,10 @@ def build_voters_view(replica: Replica) -> VotersView:
 
 async def change_voters(peer: Peer, voters: tuple[PeerId, ...], *, force: bool) -> VotersView:
     """Name the voters, or choose the default if there are none, and wait for the handover. May raise UserError."""
-    finality = peer.replica.finality
-    with peer.changes.watch() as changes:
+    finality = peer.node.finality
+    with peer.node.changes.watch() as changes:
         await peer.set_voters(voters, force=force)
         with trio.move_on_after(HANDOVER_TIMEOUT_S):
             while finality.is_handover_due:
                 await anext(changes)
-    return build_voters_view(peer.replica)
+    return build_voters_view(peer.node)

@@ -21,15 +21,15 @@ EXPLAINED_MAX: Final = 100
 
 def explain_run(service: DaemonService, view: RunView) -> ExplainView:
     """Explain why the jobs of a run are waiting, up to EXPLAINED_MAX jobs."""
-    replica = service.peer.replica
-    run = replica.runs.get(RunId(view.run))
+    node = service.peer.node
+    run = node.runs.get(RunId(view.run))
     assert run is not None, "the view was just built from this run"
-    names = replica.members.get_names()
-    free = replica.capacity.count_free_slots()
+    names = node.members.get_names()
+    free = node.capacity.count_free_slots()
     jobs: list[JobDocument] = from_json(to_json(view.jobs))
     waiting = (
         WaitingView(
-            job["id"], job["status"], explain_waiting(job, jobs, names), find_obstacles(replica, run, job["id"], free)
+            job["id"], job["status"], explain_waiting(job, jobs, names), find_obstacles(node, run, job["id"], free)
         )
         for job in jobs
         if job["status"] in NOT_STARTED

@@ -123,8 +123,8 @@ class OverviewService:
 
     def __init__(self, service: DaemonService) -> None:
         self._service = service
-        self._replica = service.peer.replica
-        self._index = RunIndex(self._replica.runs, service.peer.changes)
+        self._replica = service.peer.node
+        self._index = RunIndex(self._replica.runs, service.peer.node.changes)
         self.logs = LogPages(service, service.has_log, PlannedSteps(self._replica.runs, service.blobs).get_titles)
         self._failures = FailureCache(service, self.logs)
         self._rows = RunRowBuilder(service, self._failures)
@@ -160,7 +160,7 @@ class OverviewService:
             self._build_job_row(run, job, inputs.get(run.run)) for run in runs for job in find_blocked_jobs(run.jobs)
         ]
         failing = {run.run for run in runs if find_decisive_failures(run)}
-        deleted = list_deleted_workflows(self._service.peer)
+        deleted = list_deleted_workflows(self._service.peer.node)
         existing = (
             entry for entry in self._index.iter_newest() if (entry.repository, entry.branch, entry.file) not in deleted
         )
@@ -224,7 +224,7 @@ class OverviewService:
         """Return the state of the `recorded` repositories, and of any others that have runs."""
         await self._index.refresh()
         summaries, total = await summarize_repositories(
-            recorded, self._index, self._replica, self._rows, list_deleted_workflows(self._service.peer)
+            recorded, self._index, self._replica, self._rows, list_deleted_workflows(self._service.peer.node)
         )
         rows = (row for summary in summaries for row in (*summary.latest, *summary.recent))
         return RepositorySummariesView(tuple(summaries), total, self._get_retry_delay(rows))

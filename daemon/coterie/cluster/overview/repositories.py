@@ -13,9 +13,9 @@ from coterie.cluster.overview.views import DurationView, PullRequestRow, Reposit
 from coterie.cluster.runs.reuse import measure_savings
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.queries.transitions import TransitionQueries
-from coterie_protocols.replica.replica import Replica
 
 REPOSITORIES_MAX: Final = 50
 RUNS_INSPECTED_MAX: Final = 500
@@ -33,7 +33,7 @@ _URGENCY: Final = ("failure", "running", "queued", "cancelled", "success")
 async def summarize_repositories(
     recorded: Sequence[RepositoryView],
     index: RunIndex,
-    replica: Replica,
+    replica: ReplicaQueries,
     builder: RunRowBuilder,
     deleted: Container[tuple[str, str, str]],
 ) -> tuple[list[RepositorySummary], int]:
@@ -68,7 +68,7 @@ class _Selection:
         name: str,
         view: RepositoryView | None,
         entries: Sequence[IndexEntry],
-        replica: Replica,
+        replica: ReplicaQueries,
         deleted: Container[tuple[str, str, str]],
     ) -> None:
         self._name, self._view, self._recent = name, view, entries[:RECENT_SHOWN]

@@ -33,7 +33,7 @@ class RunRowBuilder:
 
     def __init__(self, service: DaemonService, failures: FailureCache) -> None:
         self._service = service
-        self._replica = service.peer.replica
+        self._replica = service.peer.node
         self._failures = failures
 
     async def build_rows(self, entries: Sequence[IndexEntry]) -> tuple[RunRow, ...]:

@@ -11,12 +11,12 @@ from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
 from coterie.cluster.workflow_modes import require_running_here
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.clock.people import Person, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate
 from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S
 from coterie_protocols.scheduling.run import Run
@@ -31,7 +31,7 @@ class EnvironmentService:
     """Implements `interface.Environments`, resolving approvers to members of the coterie."""
 
     store: EnvironmentStore
-    replica: Replica
+    replica: ReplicaQueries
 
     def list(self) -> tuple[EnvironmentView, ...]:
         """Return all environments that have rules."""
@@ -78,7 +78,7 @@ def build_environment_view(
     return EnvironmentView(name, repository, *settings, is_shared=is_shared, warnings=warnings)
 
 
-def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
+def find_runs_awaiting_approval(replica: ReplicaQueries) -> Iterator[str]:
     """Yield the IDs of the runs that are waiting for this peer's approval."""
     for run in replica.runs.all:
         if not replica.runs.has_ended(run) and any(
@@ -87,13 +87,13 @@ def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
             yield run.id
 
 
-async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, comment: str) -> None:
+async def decide_approvals(node: Node, run: Run, job: str | None, reject: bool, comment: str) -> None:
     """Approve or reject the tasks of a run, or of one job, that are waiting for this peer. May raise UserError."""
-    await decide_tasks(peer, run, lambda: find_tasks_to_approve(peer.replica, run, job), reject, comment)
+    await decide_tasks(node, run, lambda: find_tasks_to_approve(node, run, job), reject, comment)
 
 
 async def decide_tasks(
-    peer: Peer,
+    node: Node,
     run: Run,
     select: Callable[[], tuple[str, ...]],
     reject: bool,
@@ -103,10 +103,10 @@ async def decide_tasks(
     """Decide the tasks that `select` returns once the run is confirmed, and wait until that is recorded."""
 
     def find_obstacle() -> str:
-        return next(filter(None, (peer.replica.finality.get_wait_reason(run, task) for task in select())), "")
+        return next(filter(None, (node.finality.get_wait_reason(run, task) for task in select())), "")
 
     # A run is shown before the voters have confirmed it.
-    with trio.move_on_after(CONFIRMATION_S_MAX), peer.changes.watch() as changes:
+    with trio.move_on_after(CONFIRMATION_S_MAX), node.changes.watch() as changes:
         while find_obstacle():
             await anext(changes)
     if obstacle := find_obstacle():
@@ -114,19 +114,19 @@ async def decide_tasks(
         raise TryLater(f"run {run.id} is {obstacle}", hint)
     tasks = select()
     if not reject:
-        require_running_here(peer, run)
+        require_running_here(node, run)
     for task in tasks:
-        await peer.decide(run.id, task, reject, comment, person)
-    await _wait_until_recorded(peer, run, tasks)
+        await node.decide(run.id, task, reject, comment, person)
+    await _wait_until_recorded(node, run, tasks)
 
 
-async def _wait_until_recorded(peer: Peer, run: Run, tasks: tuple[str, ...]) -> None:
+async def _wait_until_recorded(node: Node, run: Run, tasks: tuple[str, ...]) -> None:
     """An approval exists only in memory until its gate has been executed, so a restart would lose it."""
 
     def list_phases() -> set[str]:
-        return {peer.replica.runs.get_task_state(run, task).phase for task in tasks}
+        return {node.runs.get_task_state(run, task).phase for task in tasks}
 
-    with trio.move_on_after(RECORDING_S_MAX), peer.changes.watch() as changes:
+    with trio.move_on_after(RECORDING_S_MAX), node.changes.watch() as changes:
         while "claimed" in list_phases():
             await anext(changes)
     if list_phases() != {"ended"}:
@@ -134,7 +134,7 @@ async def _wait_until_recorded(peer: Peer, run: Run, tasks: tuple[str, ...]) -> 
         raise TryLater("the decision is not recorded yet", hint)
 
 
-def list_waiting_gates(replica: Replica, run: Run, job: str | None) -> list[tuple[TaskSpec, Gate]]:
+def list_waiting_gates(replica: ReplicaQueries, run: Run, job: str | None) -> list[tuple[TaskSpec, Gate]]:
     """Return the tasks of a run, or of one job, that are waiting for approval. Raise UserError if there are none."""
     selected_ids = None if job is None else {spec.id for spec in find_task_specs(run, job)}
     waiting = [
@@ -148,7 +148,7 @@ def list_waiting_gates(replica: Replica, run: Run, job: str | None) -> list[tupl
     return waiting
 
 
-def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
+def find_tasks_to_approve(replica: ReplicaQueries, run: Run, job: str | None) -> tuple[str, ...]:
     """Like `list_waiting_gates`, for the tasks that this peer can approve."""
     waiting = list_waiting_gates(replica, run, job)
     if approvable := tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers):

@@ -2,12 +2,12 @@
 
 from coterie.cluster.views import AttemptStatus, AttemptView
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
 
 
-def build_attempt_views(run: Run, view: TaskView, replica: Replica) -> tuple[AttemptView, ...]:
+def build_attempt_views(run: Run, view: TaskView, replica: ReplicaQueries) -> tuple[AttemptView, ...]:
     """Return the attempts of a task, oldest first.
 
     A claim that lost to a competing claim and has no outcome is omitted, because its job never started.
@@ -20,7 +20,7 @@ def build_attempt_views(run: Run, view: TaskView, replica: Replica) -> tuple[Att
     )
 
 
-def _build_attempt_view(run: Run, view: TaskView, claim: ClaimRecord, replica: Replica) -> AttemptView:
+def _build_attempt_view(run: Run, view: TaskView, claim: ClaimRecord, replica: ReplicaQueries) -> AttemptView:
     done, release = replica.runs.get_claim_outcome(run, claim)
     is_current = view.state.claim is not None and view.state.claim.cid == claim.cid
     is_accepted = done is not None and view.done is not None and view.done.header.cid == done.header.cid

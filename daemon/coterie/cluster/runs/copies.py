@@ -12,7 +12,7 @@ from coterie.ports.network import Network, Unreachable
 from coterie_protocols.clock.ops import get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.sync.requests import BlobRequest, encode_request
 
@@ -21,7 +21,9 @@ POLL_S_MIN: Final = 0.02
 POLLED_MEMBERS_MAX: Final = 4
 
 
-async def wait_for_copy(run: Run, replica: Replica, blobs: Blobs, network: Network, sent: UploadProgress) -> CopiesView:
+async def wait_for_copy(
+    run: Run, replica: ReplicaQueries, blobs: Blobs, network: Network, sent: UploadProgress
+) -> CopiesView:
     """Wait up to WAIT_S for a member with the `work` role to store the run's plan and source tree."""
     assert run.submission is not None, "only submitted runs are shown"
     sizes = {cid: blobs.get_size(cid) for cid in get_referenced_blobs(run.submission.op) if blobs.has(cid)}

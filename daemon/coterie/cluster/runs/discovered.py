@@ -9,7 +9,7 @@ from pydantic import ConfigDict, Field
 
 from coterie.cluster.requests import PathText, SubmitRequest
 from coterie.cluster.runs.submission import Submitter, require_capacity
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.policy import allows_discovered_workflows
@@ -47,7 +47,7 @@ class DiscoveredRuns:
     """Submits the discovered workflows of the repositories that match the patterns in `allow`."""
 
     allow: tuple[str, ...]
-    peer: Peer
+    node: Node
     blobs: Blobs
     submitter: Submitter
 
@@ -55,11 +55,11 @@ class DiscoveredRuns:
         """Submit the run if it is allowed and no member has submitted it yet. May raise UserError."""
         key, branch = TriggerKey(DISCOVERED_WORKFLOW, request.key), request.branch
         allowed = allows_discovered_workflows(self.allow, request.repository.lower(), f"refs/heads/{branch}", branch)
-        if (existing := self.peer.replica.runs.find_by_trigger(key)) is not None:
+        if (existing := self.node.runs.find_by_trigger(key)) is not None:
             return DiscoveredRunView(allowed, existing.id)
         if not allowed or request.submit is None:
             return DiscoveredRunView(allowed, None)
         tree = None if source is None else await trio.to_thread.run_sync(self.blobs.put_file, source)
         op = await self.submitter.build_op(request.submit, tree, key)
-        require_capacity(op, self.peer.replica)
-        return DiscoveredRunView(allowed, await self.peer.submit(op))
+        require_capacity(op, self.node)
+        return DiscoveredRunView(allowed, await self.node.submit(op))

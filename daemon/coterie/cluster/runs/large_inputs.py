@@ -18,7 +18,7 @@ from coterie_protocols.clock.placement import (
     ExpectedRead,
     LargeInput,
 )
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
 
@@ -26,7 +26,7 @@ _CACHE_ACTIONS: Final = ("actions/cache", "actions/cache/restore", "actions/cach
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?(?:\}\}|$)", re.DOTALL)
 
 
-def attach_large_inputs(op: Submit, submission: Submission, blobs: Blobs, replica: Replica) -> Submit:
+def attach_large_inputs(op: Submit, submission: Submission, blobs: Blobs, replica: ReplicaQueries) -> Submit:
     """Attach the large source tree and caches, and the expected reads, unless the op would exceed its limits."""
     inputs = [LargeInput(op.source, blobs.get_size(op.source))] if op.source and blobs.has(op.source) else []
     caches = predict_caches(replica.coterie.list_caches_with_tasks(), get_cache_scopes(submission), op)

@@ -19,7 +19,7 @@ import structlog
 
 from coterie.cluster.views import RunView
 from coterie.formats.short_names import matches_tail
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId, SigningKey, verify_untrusted
 from coterie_protocols.names import RunId
@@ -71,16 +71,16 @@ class RunLinkView:
 class RunLinks:
     """Issues and verifies run links. `own_url` is the URL under which this machine serves them, if it does."""
 
-    peer: Peer
+    node: Node
     key: SigningKey
     own_url: str = ""
 
     def get_base_url(self) -> str:
         """Return this machine's URL, else another member's, preferably an admin's, else an empty string."""
-        replica = self.peer.replica
-        notes = replica.coterie.get_notes(LINK_URLS_TOPIC)
-        members = sorted(replica.members, key=lambda peer: (not replica.members.may(peer, "admin"), peer))
-        published = (notes[peer].text for peer in members if peer in notes and peer != replica.me)
+        node = self.node
+        notes = node.coterie.get_notes(LINK_URLS_TOPIC)
+        members = sorted(node.members, key=lambda peer: (not node.members.may(peer, "admin"), peer))
+        published = (notes[peer].text for peer in members if peer in notes and peer != node.me)
         return self.own_url or next(filter(_PUBLISHED_URL.fullmatch, published), "")
 
     def get_url(self, run: str) -> str:
@@ -92,7 +92,7 @@ class RunLinks:
 
     def issue_badge(self, name: str, branch: str) -> RunLinkView:
         """Return the link to the status badge of a branch, by default the default branch. May raise UserError."""
-        repositories = [item for item in self.peer.replica.coterie.repositories if matches_tail(name, item.name)]
+        repositories = [item for item in self.node.coterie.repositories if matches_tail(name, item.name)]
         matches = [item for item in repositories if item.name == name] or repositories
         if len(matches) != 1:
             raise NotFound(f"{len(matches)} repositories match {name!r}", "see: coterie repository list")
@@ -113,11 +113,11 @@ class RunLinks:
     def verify(self, run: str, token: str) -> bool:
         """Return whether a current member issued `token` for the run, and nobody has revoked it."""
         message = self._build_message(run)
-        return message is not None and verify_token(self.peer.replica.members, message, token)
+        return message is not None and verify_token(self.node.members, message, token)
 
     def list_withheld_jobs(self, view: RunView) -> set[str]:
         """Return the jobs that reuse the output of an earlier run whose links have ever been revoked."""
-        runs, notes = self.peer.replica.runs, self.peer.replica.coterie.get_notes(LINK_GENERATIONS_TOPIC)
+        runs, notes = self.node.runs, self.node.coterie.get_notes(LINK_GENERATIONS_TOPIC)
         run, revoked_all_ms = runs.get(RunId(view.run)), notes[ALL_RUNS].time_ms if ALL_RUNS in notes else -1
         sources = {job.id: runs.get(RunId(job.kept_from)) for job in view.jobs if job.kept_from}
         origins = {job: (source.id, source.origin) for job, source in sources.items() if source}
@@ -137,7 +137,7 @@ class RunLinks:
 
     def _build_message(self, run: str) -> bytes | None:
         """Return the signed message of a run's links, or None if they are revoked."""
-        coterie = self.peer.replica.coterie
+        coterie = self.node.coterie
         notes = coterie.get_notes(LINK_GENERATIONS_TOPIC)
         generations = [notes[key].text if key in notes else "" for key in (ALL_RUNS, run)]
         return (
@@ -158,25 +158,25 @@ class RunLinks:
         if run == ALL_RUNS:
             await self._start_generation(run, "revoke all run links")
         else:
-            await self.peer.write_notes(LINK_GENERATIONS_TOPIC, {run: LINK_REVOKED})
+            await self.node.write_notes(LINK_GENERATIONS_TOPIC, {run: LINK_REVOKED})
         return RunLinkView(run, "")
 
     async def _start_generation(self, key: str, purpose: str) -> None:
-        if not self.peer.replica.local.may("admin"):
+        if not self.node.local.may("admin"):
             raise NotAllowed(
                 f"only an admin can {purpose}", f"run the command on an admin's machine; {LOST_ADMIN_HINT}"
             )
-        await self.peer.write_notes(LINK_GENERATIONS_TOPIC, {key: secrets.token_hex(8)})
+        await self.node.write_notes(LINK_GENERATIONS_TOPIC, {key: secrets.token_hex(8)})
 
     async def publish_url(self) -> None:
         """Record this machine's URL, or that it no longer has one, so that other members issue working links."""
-        me = self.peer.replica.me
-        published = self.peer.replica.coterie.get_notes(LINK_URLS_TOPIC).get(me)
+        me = self.node.me
+        published = self.node.coterie.get_notes(LINK_URLS_TOPIC).get(me)
         if (published.text if published else "") == self.own_url:
             return
         try:
-            if not self.peer.replica.coterie.repositories.is_poller(me):
+            if not self.node.coterie.repositories.is_poller(me):
                 raise NotAllowed("it needs the `submit` role, and also `work` or `admin`")
-            await self.peer.write_notes(LINK_URLS_TOPIC, {me: self.own_url})
+            await self.node.write_notes(LINK_URLS_TOPIC, {me: self.own_url})
         except UserError as error:
             log.warning("cannot publish the URL for run links to the other members", reason=error.message)

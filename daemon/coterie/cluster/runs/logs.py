@@ -18,7 +18,7 @@ from coterie.store.blobs.file_blobs import matches_cid
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, format_truncated_list, suggest_names
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord
@@ -29,7 +29,7 @@ from coterie_protocols.sync.requests import LogRequest, encode_request
 class RunLogs:
     """Reads the log of an attempt from a local log file, from a blob, or from the peer that runs or ran it."""
 
-    replica: Replica
+    replica: ReplicaQueries
     local_logs: Logs
     blobs: Blobs
     blob_fetcher: BlobFetcher

@@ -10,7 +10,7 @@ from coterie.ports.network import Network
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 
 
@@ -24,7 +24,7 @@ class FileGone(NotFound):
 class MissingBlobErrors:
     """Explains missing blobs, based on local deletion records and on which peers are connected."""
 
-    replica: Replica
+    replica: ReplicaQueries
     blobs: Blobs
     network: Network
 

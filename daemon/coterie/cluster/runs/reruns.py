@@ -21,8 +21,8 @@ from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.scheduling.trust import describe_origin
@@ -68,7 +68,7 @@ class RerunPlanner:
     """Plans reruns on behalf of the local peer, whose signing key is `key`."""
 
     key: SigningKey
-    replica: Replica
+    replica: ReplicaQueries
     blobs: Blobs
     blob_fetcher: BlobFetcher
     values: ValueStores

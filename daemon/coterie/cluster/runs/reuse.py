@@ -20,8 +20,8 @@ from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RUN_CHARS_SHOWN
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import expand_with_dependents, is_failed_job
 from coterie_protocols.scheduling import reuse
 from coterie_protocols.scheduling.reuse import Candidate, Demand, Verdict
@@ -45,7 +45,7 @@ class _Result(NamedTuple):
 class ResultFinder:
     """Looks up earlier results for the tasks that this machine has claimed."""
 
-    replica: Replica
+    replica: ReplicaQueries
     fetcher: BlobFetcher
     wall_ms: Callable[[], int]
     find_follower: Callable[[Run, str], Awaitable[str]]
@@ -202,7 +202,7 @@ def _iter_runs_of_tree(runs: RunQueries, tree: str, file: tuple[str, str], own: 
     return islice(fetched, RUNS_COMPARED_MAX)
 
 
-def prefer_providers(op: Submit, replica: Replica) -> Submit:
+def prefer_providers(op: Submit, replica: ReplicaQueries) -> Submit:
     """Offer each task first to the member that has a result for its tree. Others may have another platform or tools."""
     facts, providers = op.facts, dict[str, PeerId]()
     if (

@@ -27,7 +27,7 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
 from coterie_protocols.scheduling.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
@@ -81,7 +81,7 @@ class Submitter:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: ReplicaQueries,
         blobs: Blobs,
         values: ValueStores,
         sources: ActionSources,
@@ -270,7 +270,7 @@ class Submitter:
         )
 
 
-def require_debuggable(care: ExecutionGuarantee, replica: Replica) -> None:
+def require_debuggable(care: ExecutionGuarantee, replica: ReplicaQueries) -> None:
     """Raise UserError if a run cannot be a debug run."""
     if care == "at-most-once":
         raise UserError(
@@ -295,7 +295,7 @@ def plan_submission(
     source: Cid | None,
     blobs: Blobs,
     run_values: RunValues,
-    replica: Replica,
+    replica: ReplicaQueries,
     trigger_key: TriggerKey | None = None,
     skips_other_platforms: bool | None = None,
 ) -> Submit:
@@ -335,7 +335,7 @@ def plan_submission(
     return attach_large_inputs(op, submission, blobs, replica)
 
 
-def get_next_run_number(request: SubmitRequest, replica: Replica) -> int:
+def get_next_run_number(request: SubmitRequest, replica: ReplicaQueries) -> int:
     """Return the number of a workflow's next run, counting those under former names and on the forge."""
     names = get_repository_name(request.git), *request.git.former_names.split()
     count = sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
@@ -345,7 +345,7 @@ def get_next_run_number(request: SubmitRequest, replica: Replica) -> int:
     return 1 + count + (int(offset.text) if offset and offset.text.isdecimal() else 0)
 
 
-def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:
+def _build_options(request: SubmitRequest, replica: ReplicaQueries, skips_by_default: bool | None) -> RunOptions:
     provenance = request.git.provenance
     choices = (request.skip_other_platforms, skips_by_default, provenance is not None and provenance.is_added)
     skips = next(choice for choice in choices if choice is not None)
@@ -355,7 +355,7 @@ def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: b
     return RunOptions(request.matrix, request.env, skips, offered, has_rules_v3, name_style)
 
 
-def list_offered_platforms(replica: Replica) -> tuple[str, ...]:
+def list_offered_platforms(replica: ReplicaQueries) -> tuple[str, ...]:
     """Return the Windows and macOS labels of the members that run jobs."""
     labels = {label for peer in replica.members.find_with_role("work") for label in replica.capacity.get_labels(peer)}
     return tuple(sorted(filter(is_other_platform, labels)))
@@ -424,7 +424,7 @@ class LimitReached(TryLater):
     code = "limit-reached"
 
 
-def require_capacity(op: Submit, replica: Replica) -> None:
+def require_capacity(op: Submit, replica: ReplicaQueries) -> None:
     """Raise LimitReached if this peer has reached a limit on every machine that could run one of the op's tasks."""
     reached = {peer: replica.capacity.get_reached_limits(peer, replica.me, DISK, QUEUED) for peer in replica.members}
     limits = {peer: usage for peer, usage in reached.items() if usage}
@@ -439,7 +439,7 @@ def require_capacity(op: Submit, replica: Replica) -> None:
             raise LimitReached(f"no machine can accept {spec.id} now: you have reached your limits ({details})", hint)
 
 
-def _is_eligible(peer: PeerId, op: Submit, spec: TaskSpec, replica: Replica) -> bool:
+def _is_eligible(peer: PeerId, op: Submit, spec: TaskSpec, replica: ReplicaQueries) -> bool:
     """Return whether the machine would accept the task, ignoring per-member limits."""
     capacity = replica.capacity
     works = replica.members.may(peer, "work") and capacity.get_slots(peer) > 0

@@ -13,7 +13,7 @@ import trio
 from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.runs.lineage import confirm_metadata
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import PeerId
@@ -35,13 +35,13 @@ class JobValueResolver:
     """Resolves the shared values for the tasks that run on this machine."""
 
     shared: SharedStore
-    peer: Peer
+    node: Node
 
     async def resolve_when_readable(
         self, task: StartTask, submission: Submission, sealed: ScopedValues
     ) -> tuple[Submission, ScopedValues]:
         """Like `resolve`, but give the other members time to re-encrypt the secrets for this machine."""
-        with self.peer.changes.watch() as changes, trio.move_on_after(RESEAL_WAIT_S_MAX):
+        with self.node.changes.watch() as changes, trio.move_on_after(RESEAL_WAIT_S_MAX):
             while True:
                 try:
                     return self.resolve(task, submission, sealed)
@@ -55,8 +55,8 @@ class JobValueResolver:
         The submission counts as fetched only if the clock confirms it, because the runner derives cache scopes from it.
         `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
-        records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
-        submission = replace(submission, git=confirm_metadata(submission.git, run, self.peer.replica))
+        records, run = self.shared.records.read_all().values(), self.node.runs.get(task.run)
+        submission = replace(submission, git=confirm_metadata(submission.git, run, self.node))
         if run is None:
             return submission, sealed
         provenance = self._get_provenance(run)
@@ -91,7 +91,7 @@ class JobValueResolver:
             environments=used.environments,
             shared=replace(selection, secrets=wanted),
         )
-        runs = self.peer.replica.runs
+        runs = self.node.runs
         approved = replace(task, approver=runs.get_approver(run, task.task))
         unapproved = {
             name: self._format_unapproved(name, approvers)
@@ -106,7 +106,7 @@ class JobValueResolver:
 
     def _get_provenance(self, run: Run) -> Provenance | None:
         """Return the run's provenance. A submitter cannot lift the default protection by denying that it applies."""
-        repositories = self.peer.replica.coterie.repositories
+        repositories = self.node.coterie.repositories
         provenance = repositories.get_provenance(run)
         repository = repositories.get(provenance.repository_id) if provenance else None
         return (
@@ -129,7 +129,7 @@ class JobValueResolver:
 
     def _format_unapproved(self, environment: str, approvers: Collection[PeerId]) -> str:
         approvers, prevents_self_review = split_approvers(approvers)
-        names = " or ".join(name_approver(entry, self.peer.replica.members.get_name) for entry in approvers)
+        names = " or ".join(name_approver(entry, self.node.members.get_name) for entry in approvers)
         names += " (other than whoever started the run)" if prevents_self_review else ""
         problem = f"the environment {environment} requires approval from {names}, which this job does not have"
         return f"{problem}; to ask for it, rerun the job or start a new run"

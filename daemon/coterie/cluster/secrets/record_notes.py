@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 from coterie_protocols.workflow.shared_values import SharedRecord, decode_record_untrusted, encode_record
 
@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 class RecordNotes:
     """The records under the topics that start with `prefix`. Writes of one record must not overlap."""
 
-    def __init__(self, replica: Replica, prefix: str) -> None:
+    def __init__(self, replica: ReplicaQueries, prefix: str) -> None:
         self._replica = replica
         self._prefix = prefix
         self._index_topic = f"{prefix}index"

@@ -9,7 +9,7 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.errors import TryLater
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
 from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
 from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
@@ -48,7 +48,7 @@ class RunValues:
 
 
 def resolve_run_values(
-    own: OwnValues, request: SubmitRequest, used: SecretUsage, shared: SharedStore, replica: Replica
+    own: OwnValues, request: SubmitRequest, used: SecretUsage, shared: SharedStore, replica: ReplicaQueries
 ) -> RunValues:
     """Return only the values that the run can read, with the secrets sealed for the members that run jobs.
 

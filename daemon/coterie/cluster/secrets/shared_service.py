@@ -15,7 +15,7 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
 from coterie.cluster.secrets.value_store import ValueStore, ValueStores
 from coterie.cluster.views import EnvironmentView, ValueView
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError
@@ -48,7 +48,7 @@ class SharedValueService:
     is durable when the call returns, and may raise UserError.
     """
 
-    peer: Peer
+    node: Node
     store: SharedStore
     local: ValueStores
     wall_ms: Callable[[], int]
@@ -86,12 +86,12 @@ class SharedValueService:
             problem, fix = self.store.namesakes.explain_closure(rules, repository.id)
             yield f"in {repository.name}, {problem}", fix
         names = {record.environment for record in self.store.records.read_all().values()}
-        scopes = ("", *(repository.id for repository in self.peer.replica.coterie.repositories))
+        scopes = ("", *(repository.id for repository in self.node.coterie.repositories))
         unreadable = (rules for scope in scopes for rules in self.store.find_unreadable_rules(scope, names))
         yield from map(self.store.explain_unreadable, dict.fromkeys(unreadable))
 
     def _iter_closures(self, records: Sequence[SharedRecord]) -> Iterator[tuple[Repository, SharedRecord]]:
-        for repository in self.peer.replica.coterie.repositories if records else ():
+        for repository in self.node.coterie.repositories if records else ():
             for rules in () if repository.state else self.store.namesakes.find_closing_rules(records, repository.id):
                 yield repository, rules
 
@@ -129,7 +129,7 @@ class SharedValueService:
 
     async def set_environment(self, environment: EnvironmentView) -> EnvironmentView:
         """Replace the shared rules of an environment. Approvers may be given by name."""
-        rules = EnvironmentService(self.local.environments, self.peer.replica).resolve_rules(environment)
+        rules = EnvironmentService(self.local.environments, self.node).resolve_rules(environment)
         return await self._set_rules(environment.repository, environment.name, rules)
 
     async def share_environment(self, repository: str, name: str) -> EnvironmentView:
@@ -152,9 +152,9 @@ class SharedValueService:
                 "see: coterie environment list",
             )
         records = (self._find_record("environment", scope, name, "") for scope in (repository, ALL_REPOSITORIES))
-        if (record := next(filter(None, records), None)) and self.peer.replica.local.may("admin"):
+        if (record := next(filter(None, records), None)) and self.node.local.may("admin"):
             rules = _combine_rules(name, read_rules(record), rules)
-        if repository == ALL_REPOSITORIES and self.peer.replica.local.may("admin"):
+        if repository == ALL_REPOSITORIES and self.node.local.may("admin"):
             self._require_repeated(validate_environment(name))
         return rules
 
@@ -173,7 +173,7 @@ class SharedValueService:
                 )
 
     def _create_rules_record(self, repository: str, name: str, rules: EnvironmentRules) -> SharedRecord:
-        if not self.peer.replica.local.may("admin") and self.should_share_rules(repository, name):
+        if not self.node.local.may("admin") and self.should_share_rules(repository, name):
             raise NotAllowed("only an admin can change shared environment rules", ASK_ADMIN_HINT)
         record = self._create_record("environment", repository, validate_rules(name, rules), "")
         record = replace(record, content=encode_rules(rules))
@@ -201,7 +201,7 @@ class SharedValueService:
             guarded = [item for item in self._list_records("secret") if item.environment == record.environment]
             self._require_shared_rules(guarded, [item for item in self._list_records(kind) if item != record])
         async with self._lock:
-            await self.store.records.delete(record.id, self.peer.write_notes)
+            await self.store.records.delete(record.id, self.node.write_notes)
 
     async def _write(self, record: SharedRecord) -> None:
         async with self._lock:
@@ -210,14 +210,14 @@ class SharedValueService:
                 raise BadValue(
                     f"the limit of {RECORDS_MAX} shared values has been reached", f"see: coterie {record.kind} list"
                 )
-            await self.store.records.write(record, self.peer.write_notes)
+            await self.store.records.write(record, self.node.write_notes)
             for orphan in self._list_orphans(record.kind, record.repository_name, record.environment, record.name):
                 if orphan.id != record.id:
-                    await self.store.records.delete(orphan.id, self.peer.write_notes)
+                    await self.store.records.delete(orphan.id, self.node.write_notes)
 
     def _may_be_local(self, record: SharedRecord) -> bool:
         """Return whether local values can have a record's scope. Those of a watched directory use its path instead."""
-        repository = self.peer.replica.coterie.repositories.get(record.repository_id)
+        repository = self.node.coterie.repositories.get(record.repository_id)
         return repository is None or repository.mode != "watched"
 
     def _create_record(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord:
@@ -235,7 +235,7 @@ class SharedValueService:
         return replace(record, repository_id=recorded.id, repository_name=recorded.bound_name)
 
     def _require_admin(self, kind: SharedKind) -> None:
-        if not self.peer.replica.local.may("admin"):
+        if not self.node.local.may("admin"):
             subject = "environment rules" if kind == "environment" else f"{kind}s"
             raise NotAllowed(
                 f"only an admin can change shared {subject}",
@@ -249,7 +249,7 @@ class SharedValueService:
         A member that is not an admin may add local rules to shared ones, which restrict only its own runs.
         """
         shared, scope = self._list_records("secret"), self._get_scope(repository)
-        rules = () if self.peer.replica.local.may("admin") else self._list_records("environment")
+        rules = () if self.node.local.may("admin") else self._list_records("environment")
         return any(_is_unguarded(secret, validate_environment(name), scope, rules) for secret in shared)
 
     def require_local_rules_allowed(self, repository: str, name: str, local: EnvironmentView | None = None) -> None:
@@ -262,7 +262,7 @@ class SharedValueService:
                 raise UserError(
                     f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
                     "it on other machines",
-                    _SET_ALL_RULES_HINT if self.peer.replica.local.may("admin") else ASK_ADMIN_HINT,
+                    _SET_ALL_RULES_HINT if self.node.local.may("admin") else ASK_ADMIN_HINT,
                 )
         directory = normalize_repository_name(repository) if repository else ""
         if local is not None and (origin := self._find_unguarded_origin(directory, name, local, shared, rules)):
@@ -277,7 +277,7 @@ class SharedValueService:
         rules: Sequence[SharedRecord],
     ) -> Repository | None:
         """Return a repository whose runs would get a shared secret that the rules for another name seem to protect."""
-        repositories, me = self.peer.replica.coterie.repositories, self.peer.replica.me
+        repositories, me = self.node.coterie.repositories, self.node.me
 
         def is_exposed(repository: Repository, is_origin: bool) -> bool:
             required = self._select_required(local) if is_origin else None
@@ -296,14 +296,14 @@ class SharedValueService:
 
     def _iter_removed(self, shared: Sequence[SharedRecord]) -> Iterator[Repository]:
         """Yield the removed repositories that would get their secrets back if they were added again."""
-        repositories = self.peer.replica.coterie.repositories
+        repositories = self.node.coterie.repositories
         for id_ in sorted({secret.repository_id for secret in shared} - {""}):
             item = None if repositories.get(id_) else repositories.get_last_known(id_)
-            if item and not (item.is_shared and repositories.find((item.bound_name,), self.peer.replica.me)):
+            if item and not (item.is_shared and repositories.find((item.bound_name,), self.node.me)):
                 yield item
 
     def _build_origin_error(self, scope: str, name: str, origin: Repository, *, is_stored: bool) -> UserError:
-        is_removed = self.peer.replica.coterie.repositories.get(origin.id) is None
+        is_removed = self.node.coterie.repositories.get(origin.id) is None
         return build_clone_error(scope, name, origin, is_stored=is_stored, is_removed=is_removed)
 
     def list_unshared_rules(self) -> list[tuple[str, str]]:
@@ -313,7 +313,7 @@ class SharedValueService:
     def _find_unshared_rules(
         self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord]
     ) -> list[tuple[str, str]]:
-        find, me = self.peer.replica.coterie.repositories.find, self.peer.replica.me
+        find, me = self.node.coterie.repositories.find, self.node.me
         found: list[tuple[str, str]] = []
         for repository, name, local in self.local.environments.list():
             recorded = find((repository,), me) if repository else None
@@ -325,7 +325,7 @@ class SharedValueService:
 
     def _select_required(self, local: _LocalRules | None) -> _LocalRules | None:
         """Return the rules that the shared ones must repeat. Only an admin can share theirs, so any do for others."""
-        return local if self.peer.replica.local.may("admin") else None
+        return local if self.node.local.may("admin") else None
 
     def _require_shared_rules(
         self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord], excused: Container[tuple[str, str]] = ()
@@ -349,10 +349,10 @@ class SharedValueService:
     def _find_repository(self, text: str) -> Repository | None:
         if text == ALL_REPOSITORIES:
             return None
-        repositories = self.peer.replica.coterie.repositories
+        repositories = self.node.coterie.repositories
         matches = (item for item in repositories if text in (item.id, item.name, item.bound_name))
         exact = min(matches, key=lambda item: (item.mode != "added", item.state), default=None)
-        return exact or repositories.find((normalize_repository_name(text),), self.peer.replica.me)
+        return exact or repositories.find((normalize_repository_name(text),), self.node.me)
 
     def _find_record(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord | None:
         """Return the record that the runs of `repository` select, which goes by its ID."""
@@ -402,7 +402,7 @@ class SharedValueService:
 
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
         scope = self._get_repository_name(record), record.environment
-        view = build_environment_view(self.peer.replica, *scope, read_rules(record), is_shared=True)
+        view = build_environment_view(self.node, *scope, read_rules(record), is_shared=True)
         return replace(view, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 

@@ -16,12 +16,12 @@ import trio
 
 from coterie.cluster.secrets.namesakes import Namesakes
 from coterie.cluster.secrets.record_notes import RecordNotes
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.policy import Policy, may_run_repository
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, parse_recipients_untrusted
@@ -48,7 +48,7 @@ log = structlog.get_logger(__name__)
 class SharedStore:
     """The shared records in a replica. `key` is the local peer's signing key."""
 
-    def __init__(self, replica: Replica, key: SigningKey) -> None:
+    def __init__(self, replica: ReplicaQueries, key: SigningKey) -> None:
         self._replica = replica
         self._key = key
         self.records = RecordNotes(replica, SHARED_TOPIC_PREFIX)
@@ -157,16 +157,16 @@ class SharedStore:
                         readable[record.id] = record
         return list(readable.values())
 
-    async def reseal_forever(self, peer: Peer) -> None:
+    async def reseal_forever(self, node: Node) -> None:
         """Keep all secrets encrypted for exactly the current readers, until cancelled."""
         checked: object = None
-        with peer.changes.watch() as changes:
+        with node.changes.watch() as changes:
             while True:
                 changes.pending.clear()
                 state = self._get_reader_facts(), self.records.read_all(), self._copies.read_all()
                 if state != checked and self._replica.coterie.repositories.is_poller(self._replica.me):
                     try:
-                        await self._reseal_outdated(peer)
+                        await self._reseal_outdated(node)
                     except UserError as error:
                         log.warning("cannot re-encrypt the shared secrets", reason=error.message, retry_s=RETRY_S)
                         await trio.sleep(RETRY_S)
@@ -182,14 +182,14 @@ class SharedStore:
         roles = members.find_with_role("admin"), members.find_with_role("work")
         return roles, self._get_policies(online_only=True), list(self._replica.coterie.repositories)
 
-    async def _reseal_outdated(self, peer: Peer) -> None:
+    async def _reseal_outdated(self, node: Node) -> None:
         if not any(map(self._is_outdated, self.records.read_all().values())):
             return
         me, is_poller = self._replica.me, self._replica.coterie.repositories.is_poller
         await trio.sleep(STAGGER_S * sum(peer < me and is_poller(peer) for peer in self._replica.members.online))
         for record in self.records.read_all().values():
             if self._is_outdated(record) and (sealed := self._reseal(record)):
-                await self._copies.write(replace(record, content=sealed), peer.write_notes)
+                await self._copies.write(replace(record, content=sealed), node.write_notes)
                 log.info("re-encrypted a shared secret for its current readers", name=record.name)
 
     def _is_outdated(self, record: SharedRecord) -> bool:

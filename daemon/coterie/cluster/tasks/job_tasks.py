@@ -51,7 +51,7 @@ class JobTasks:
 
     async def show(self, name: str, wait_s: float = 0.0) -> TaskView:
         """Return a task of this run by ID or key. Raise NotFound for all other tasks."""
-        runs = self.tasks.peer.replica.runs
+        runs = self.tasks.peer.node.runs
         keyed = runs.find_by_trigger(TriggerKey(KEYED_TASK_WORKFLOW, name))
         id = keyed.id if keyed is not None else name
         if not self.tasks.is_child(id, self.job.run):
@@ -63,7 +63,7 @@ class JobTasks:
         return self.tasks.list_recent(limit, self.job.run)
 
     def _check_permission(self) -> None:
-        replica = self.tasks.peer.replica
+        replica = self.tasks.peer.node
         for peer in (*self.job.owners, replica.me):
             if not replica.members.may(peer, "submit"):
                 raise NotAllowed(

@@ -70,20 +70,20 @@ class TaskService:
             tasks=(build_worker_task(tuple(dict.fromkeys(tag.lower() for tag in request.tags))),),
             trigger_key=TriggerKey(KEYED_TASK_WORKFLOW, request.key) if request.key else None,
         )
-        return await self._fetch_full_view(self._find(await self.peer.submit(op)))
+        return await self._fetch_full_view(self._find(await self.peer.node.submit(op)))
 
     async def cancel(self, name: str, reason: str) -> TaskView:
         """Cancel a task unless it has finished, and notify its worker. May raise UserError."""
         run = self._find(name)
-        if not self.peer.replica.runs.has_ended(run):
-            await self.peer.cancel(run.id, reason)
+        if not self.peer.node.runs.has_ended(run):
+            await self.peer.node.cancel(run.id, reason)
         return await self._fetch_full_view(run)
 
     async def show(self, name: str, wait_s: float = 0.0) -> TaskView:
         """Return a task with its input and output, waiting up to `wait_s` for it to finish. May raise NotFound."""
         run = self._find(name)
-        with self.peer.changes.watch() as changes, trio.move_on_after(wait_s):
-            while wait_s and not self.peer.replica.runs.has_ended(run):
+        with self.peer.node.changes.watch() as changes, trio.move_on_after(wait_s):
+            while wait_s and not self.peer.node.runs.has_ended(run):
                 await anext(changes)
         return await self._fetch_full_view(run)
 
@@ -91,14 +91,14 @@ class TaskService:
         """Return up to `limit` tasks, newest first. With `parent_run`, return only those that its jobs submitted."""
         runs = self._list_runs()
         if parent_run:
-            parent = self.peer.replica.runs.get(RunId(parent_run))
+            parent = self.peer.node.runs.get(RunId(parent_run))
             since_ms = (_get_submitted_ms(parent) if parent else 0) - CLOCK_SKEW_MS_MAX  # avoids loading old tasks
             runs = [run for run in runs if _get_submitted_ms(run) >= since_ms and self.is_child(run.id, parent_run)]
         return tuple(self._build_view(run) for run in sorted(runs, key=_get_submitted_ms, reverse=True)[:limit])
 
     def is_child(self, id: str, parent_run: str) -> bool:
         """Return whether a job of `parent_run` submitted the task with this ID."""
-        run = self.peer.replica.runs.get(RunId(id))
+        run = self.peer.node.runs.get(RunId(id))
         if run is None or not is_user_task(run) or run.submission is None:
             return False
         return run.submission.op.inputs.get(PARENT_RUN_INPUT) == parent_run
@@ -148,9 +148,9 @@ class TaskService:
 
     async def _finish(self, name: str, caller: Caller, result: TaskResult) -> TaskView:
         run, task = self._get_held_task(name, caller)
-        with self.peer.changes.watch() as changes:
+        with self.peer.node.changes.watch() as changes:
             task.complete(result)
-            while self.peer.replica.local.holds(task.start.claim):
+            while self.peer.node.local.holds(task.start.claim):
                 await anext(changes)
         return self._build_view(run)
 
@@ -182,14 +182,14 @@ class TaskService:
     # -- queries --------------------------------------------------------------------------------------------------
 
     def _list_runs(self) -> list[Run]:
-        return [run for run in self.peer.replica.runs.all if is_user_task(run)]
+        return [run for run in self.peer.node.runs.all if is_user_task(run)]
 
     def _find(self, name: str) -> Run:
         """Find a task by ID, key or unique ID prefix."""
-        exact = self.peer.replica.runs.get(RunId(name))
+        exact = self.peer.node.runs.get(RunId(name))
         if exact is not None and is_user_task(exact):
             return exact
-        keyed = self.peer.replica.runs.find_by_trigger(TriggerKey(KEYED_TASK_WORKFLOW, name))
+        keyed = self.peer.node.runs.find_by_trigger(TriggerKey(KEYED_TASK_WORKFLOW, name))
         if keyed is not None:
             return keyed
         matches = [run for run in self._list_runs() if run.id.startswith(name)] if name else []
@@ -213,16 +213,16 @@ class TaskService:
         return replace(view, input=_decode_json(input_json), output=_decode_json(output_json))
 
     def _get_task_state(self, run: Run) -> Standing:
-        return self.peer.replica.runs.get_task(run, next(iter(run.specs)))
+        return self.peer.node.runs.get_task(run, next(iter(run.specs)))
 
     def _describe_setback(self, run: Run) -> str:
-        last = self.peer.replica.runs.get_last_failed_attempt(run, next(iter(run.specs)))
+        last = self.peer.node.runs.get_last_failed_attempt(run, next(iter(run.specs)))
         if last is None or self._get_task_state(run).status is not None:
             return ""
-        return f"{last[1]}, on {self.peer.replica.members.get_name(last[0].author)}"
+        return f"{last[1]}, on {self.peer.node.members.get_name(last[0].author)}"
 
     def _build_view(self, run: Run) -> TaskView:
-        submission, replica = run.submission, self.peer.replica
+        submission, replica = run.submission, self.peer.node
         assert submission is not None, "only submitted runs are shown"
         view = self._get_task_state(run)
         claim, claimed = view.state.claim, view.state.phase != "open"

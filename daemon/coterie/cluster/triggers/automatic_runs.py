@@ -8,18 +8,17 @@ from weakref import WeakValueDictionary
 import structlog
 import trio
 
+from coterie.node.interface import Node
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer
 from coterie_protocols.clock.ops import RunId, Submit, get_referenced_blobs
 from coterie_protocols.clock.transitions import build_transition, derive_chain_id
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.chains import OutdatedTransition
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE, is_still_triggered
-from coterie_protocols.stimuli import TriggerFilteredOut
 
 LAUNCHES_PER_WORKFLOW_MAX: Final = 4
 """A member that takes over a workflow evaluates all activities of the last hour, while it must renew its leases."""
@@ -33,7 +32,7 @@ log = structlog.get_logger(__name__)
 class AutomaticSubmitter:
     """Submits runs that have to survive the failure of this machine, because no user would submit them again."""
 
-    peer: Peer
+    node: Node
     copy_blobs: CopyBlobs
 
     async def copy_blobs_of(self, runs: Sequence[Submit]) -> None:
@@ -46,25 +45,25 @@ class AutomaticSubmitter:
         The voters choose among the runs that several pollers submit for one trigger of a repository.
         """
         await self.copy_blobs_of((op,))
-        replica, key = self.peer.replica, op.trigger_key
-        if key is not None and (existing := replica.runs.find_by_trigger(key)) is not None:
+        node, key = self.node, op.trigger_key
+        if key is not None and (existing := node.runs.find_by_trigger(key)) is not None:
             return existing.id  # another member was faster
-        topic = find_cursor_topic(replica, op)
+        topic = find_cursor_topic(node, op)
         if key is None or op.forge_order is None or op.facts is None or topic is None:
-            return await self.peer.submit(op)
+            return await self.node.submit(op)
         # The key contains the repository's name, so a member may have used another one before or after a rename.
         subject = derive_chain_id(op.facts.workflow or key.workflow, key.key)
-        head = next(replica.transitions.iterate_history(topic, subject), None)
-        if head is not None and (existing := replica.transitions.find_run(head)) is not None:
+        head = next(node.transitions.iterate_history(topic, subject), None)
+        if head is not None and (existing := node.transitions.find_run(head)) is not None:
             return existing.id
-        transition = build_transition(topic, subject, head, {}, replica.me, self.peer.now().wall_ms)
+        transition = build_transition(topic, subject, head, {}, node.me, self.node.now().wall_ms)
         order = replace(op.forge_order, awaited=(*op.forge_order.awaited, transition.ref))
-        run = await self.peer.observe((transition,), (replace(op, forge_order=order),))
+        run = await self.node.observe((transition,), (replace(op, forge_order=order),))
         assert run is not None, "a submitted run has an ID"
         return run
 
 
-def find_cursor_topic(replica: Replica, op: Submit) -> str | None:
+def find_cursor_topic(replica: ReplicaQueries, op: Submit) -> str | None:
     """Return the topic of the transitions of a run's repository, or None if the run cannot have any."""
     provenance = op.facts.provenance if op.facts else None
     if provenance is None or not provenance.is_fetched or not replica.transitions.is_enabled:
@@ -74,7 +73,7 @@ def find_cursor_topic(replica: Replica, op: Submit) -> str | None:
     return repository.cursor_topic if repository and repository.is_shared and is_poller else None
 
 
-def place_at_commit(replica: Replica, op: Submit, ref: str, commit: str, key: str = "") -> Submit:
+def place_at_commit(replica: ReplicaQueries, op: Submit, ref: str, commit: str, key: str = "") -> Submit:
     """Give a run that no poll has started the place of its commit in the history of its ref or pull request.
 
     Raise OutdatedTransition if it has none, because the run could then not be ordered among the ref's deployments.
@@ -97,7 +96,7 @@ class TriggerLauncher:
 
     submitter: AutomaticSubmitter
     blob_fetcher: BlobFetcher
-    prepare: Callable[[StartWorkflow, Replica], Submit | None]
+    prepare: Callable[[StartWorkflow, ReplicaQueries], Submit | None]
     refresh_workflow: Callable[[StartWorkflow], Awaitable[None]]
     _limiters: WeakValueDictionary[str, trio.CapacityLimiter] = field(default_factory=WeakValueDictionary)
 
@@ -107,19 +106,19 @@ class TriggerLauncher:
             await self._launch(start)
 
     async def _launch(self, start: StartWorkflow) -> None:
-        peer, workflow, trigger_key = self.submitter.peer, start.trigger_key.workflow, start.trigger_key.key
+        node, workflow, trigger_key = self.submitter.node, start.trigger_key.workflow, start.trigger_key.key
         try:
             await self.refresh_workflow(start)
-            registration = peer.replica.coterie.registrations.get(workflow)
-            has_run = peer.replica.runs.find_by_trigger(start.trigger_key) is not None
-            if registration is None or has_run or not _is_ours_to_start(start, registration, peer.replica):
+            registration = node.coterie.registrations.get(workflow)
+            has_run = node.runs.find_by_trigger(start.trigger_key) is not None
+            if registration is None or has_run or not _is_ours_to_start(start, registration, node):
                 return
             start = replace(start, register=registration.op, author=registration.header.author)
             required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
             await self.blob_fetcher.require(required_blobs, (start.author,), member=start.author)
-            submit = self.prepare(start, peer.replica)
+            submit = self.prepare(start, node)
             if submit is None:
-                await peer.deliver(TriggerFilteredOut(start.trigger_key))
+                await node.skip_trigger(start.trigger_key)
                 return
             run = await self.submitter.submit(submit)
         except (UserError, BadMessage) as error:
@@ -130,7 +129,7 @@ class TriggerLauncher:
             log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
 
 
-def _is_ours_to_start(start: StartWorkflow, registration: Registration, replica: Replica) -> bool:
+def _is_ours_to_start(start: StartWorkflow, registration: Registration, replica: ReplicaQueries) -> bool:
     """A shared registration has no owner, so its run would count as this member's, whoever chose its files."""
     author = registration.header.author
     is_pollers_schedule = start.event == SCHEDULE and replica.coterie.repositories.is_poller(author)

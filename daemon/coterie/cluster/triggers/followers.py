@@ -3,7 +3,7 @@
 from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.ports.blobs import Blobs
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
 from coterie_protocols.workflow.document import decode_submission_untrusted
@@ -15,7 +15,7 @@ from coterie_protocols.workflow.trigger_filters import matches_workflow
 
 
 async def find_privileged_follower(
-    registry: WorkflowRegistry, blobs: Blobs, replica: Replica, run: Run, default_permissions: str
+    registry: WorkflowRegistry, blobs: Blobs, replica: ReplicaQueries, run: Run, default_permissions: str
 ) -> str:
     """Name a privileged job of a workflow that follows a run, directly or through other workflows.
 

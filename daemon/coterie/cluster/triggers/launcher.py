@@ -22,7 +22,7 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Json, Submission
@@ -50,7 +50,7 @@ class WorkflowLauncher:
         self._last_plan: tuple[Cid, Submission] | None = None
         """The most recently read plan, cached because one run can trigger several workflows."""
 
-    def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
+    def prepare(self, start: StartWorkflow, replica: ReplicaQueries) -> Submit | None:
         """Return the op to submit, or None if the workflow's filters do not match.
 
         May raise UserError or BadMessage.
@@ -98,7 +98,9 @@ class WorkflowLauncher:
             self._last_plan = plan, decode_submission_untrusted(self._blobs.read_bytes(plan))
         return self._last_plan[1]
 
-    def _build_payload(self, start: StartWorkflow, listener: Listener, replica: Replica) -> Mapping[str, Json] | None:
+    def _build_payload(
+        self, start: StartWorkflow, listener: Listener, replica: ReplicaQueries
+    ) -> Mapping[str, Json] | None:
         """Return the event's payload, or None if the event belongs to another repository."""
         if start.event == SCHEDULE or start.plan is None:
             return {"schedule": start.subject}
@@ -130,7 +132,7 @@ def _inherit_actor(git: RunMetadata, cause: RunMetadata) -> RunMetadata:
     return git.with_actor(UNKNOWN_USER if is_unverified else actor, cause.actor_id)
 
 
-def _leave_to_pollers(git: RunMetadata, replica: Replica) -> None:
+def _leave_to_pollers(git: RunMetadata, replica: ReplicaQueries) -> None:
     """Raise TryLater if a run would lose the authority of a fetched commit here, but not on another online member."""
     is_poller, provenance = replica.coterie.repositories.is_poller, git.provenance
     if (
@@ -148,7 +150,7 @@ def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
 
 
 def reseal_values(
-    workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, replica: Replica
+    workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, replica: ReplicaQueries
 ) -> RunValues:
     """Return the values that `author` registered and the current shared ones, sealed for a run that this peer submits.
 

@@ -12,7 +12,7 @@ from coterie.cluster.runs.submission import plan_submission
 from coterie.cluster.triggers.launcher import build_request, reseal_values
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import OutcomeErrorView, OutcomeView
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
@@ -34,9 +34,9 @@ class ManualTriggers:
     """Starts workflows through the local peer, whose signing key is `key`."""
 
     def __init__(
-        self, peer: Peer, registry: WorkflowRegistry, blobs: Blobs, key: SigningKey, dispatcher: RepositoryDispatcher
+        self, node: Node, registry: WorkflowRegistry, blobs: Blobs, key: SigningKey, dispatcher: RepositoryDispatcher
     ) -> None:
-        self._peer = peer
+        self._node = node
         self._registry = registry
         self._blobs = blobs
         self._key = key
@@ -52,7 +52,7 @@ class ManualTriggers:
         registrations = (
             (self._registry.get_registration(request.workflow),)
             if request.workflow
-            else tuple(self._peer.replica.coterie.registrations.values())
+            else tuple(self._node.coterie.registrations.values())
         )
         return tuple(
             [
@@ -67,15 +67,15 @@ class ManualTriggers:
         That is so for a workflow that was registered by hand, for a custom payload, and while a watcher is offline.
         Raise UserError if the request names a ref that cannot be served.
         """
-        replica, author = self._peer.replica, registration.header.author
+        node, author = self._node, registration.header.author
         ref, listener = get_string_at(request.payload, "ref"), await self._registry.fetch_listener(registration)
         provenance = listener.git.provenance
         is_polled = provenance is not None and provenance.is_fetched and request.payload.keys() <= {"ref"}
-        if provenance and is_polled and (registration.op.shared or replica.members.is_online(author)):
+        if provenance and is_polled and (registration.op.shared or node.members.is_online(author)):
             try:
                 return await self._dispatcher.dispatch(provenance.repository_id, listener.file, ref, request.inputs)
             except TryLater:
-                if registration.op.shared or replica.members.is_online(author):  # a watcher may have failed meanwhile
+                if registration.op.shared or node.members.is_online(author):  # a watcher may have failed meanwhile
                     raise
         registered_ref = listener.git.ref
         if ref and registered_ref and ref not in (registered_ref, listener.git.ref_name):
@@ -94,29 +94,27 @@ class ManualTriggers:
             )
             if not decision.starts:
                 return OutcomeView(op.name, None, decision.reason)
-            if op.shared and author != self._peer.replica.me:
-                name = self._peer.replica.members.get_name(author)
+            if op.shared and author != self._node.me:
+                name = self._node.members.get_name(author)
                 refusal = NotAllowed(
                     f"it is managed by {name}: trigger it on that machine", f"run the command on {name}"
                 )
                 return _describe_failure(op.name, refusal.message, refusal)
             workflow = await self._registry.fetch_workflow(registration)
-            git = update_provenance(self._peer.replica.coterie.repositories, workflow.git, author)
+            git = update_provenance(self._node.coterie.repositories, workflow.git, author)
             workflow = replace(workflow, git=git.with_requester(""))
             submit_request = build_request(
                 workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}, is_fetched=False
             )
-            run_values = reseal_values(
-                workflow, submit_request, registration.header.author, self._key, self._peer.replica
-            )
+            run_values = reseal_values(workflow, submit_request, registration.header.author, self._key, self._node)
             trigger_key = TriggerKey(op.name, key)
-            run = await self._peer.submit(
+            run = await self._node.submit(
                 plan_submission(
                     submit_request,
                     op.source,
                     self._blobs,
                     run_values,
-                    self._peer.replica,
+                    self._node,
                     trigger_key,
                     self._registry.submitter.skips_other_platforms,
                 )

@@ -21,9 +21,9 @@ from coterie.cluster.triggers.registered_repositories import (
 )
 from coterie.cluster.triggers.views import InputsView, InputView, RegistrationView, ScheduleView
 from coterie.formats.short_names import matches_path
+from coterie.node.interface import Node
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.disk_quotas import QuotaExceeded
-from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_sources import RemoteFinder
 from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -49,10 +49,10 @@ class WorkflowRegistry:
     """Registers, lists and unregisters workflows through the local peer."""
 
     def __init__(
-        self, peer: Peer, blobs: Blobs, blob_fetcher: BlobFetcher, submitter: Submitter, copy_blobs: CopyBlobs
+        self, node: Node, blobs: Blobs, blob_fetcher: BlobFetcher, submitter: Submitter, copy_blobs: CopyBlobs
     ) -> None:
         self._copy_blobs = copy_blobs
-        self._peer = peer
+        self._node = node
         self._blobs = blobs
         self._blob_fetcher = blob_fetcher
         self.submitter = submitter
@@ -65,13 +65,11 @@ class WorkflowRegistry:
 
     def list_registrations(self) -> tuple[RegistrationView, ...]:
         """Return all registered workflows, ordered by name."""
-        return tuple(
-            self._build_view(registration) for registration in self._peer.replica.coterie.registrations.values()
-        )
+        return tuple(self._build_view(registration) for registration in self._node.coterie.registrations.values())
 
     def _build_view(self, registration: Registration) -> RegistrationView:
         op, header = registration.op, registration.header
-        runs = self._peer.replica.runs.find_by_workflow(op.name)
+        runs = self._node.runs.find_by_workflow(op.name)
         last_run = runs[-1] if runs else None
         submitted_ms = last_run.origin.submitted_ms if last_run is not None and last_run.origin is not None else None
         return RegistrationView(
@@ -83,8 +81,8 @@ class WorkflowRegistry:
             registered_by=header.author,
             registered_at=format_rfc3339(header.time_ms),
             last_run=last_run.id if last_run is not None else None,
-            last_conclusion=self._peer.replica.runs.get_conclusion(last_run) if last_run is not None else None,
-            last_status=self._peer.replica.runs.get_status(last_run) if last_run is not None else None,
+            last_conclusion=self._node.runs.get_conclusion(last_run) if last_run is not None else None,
+            last_status=self._node.runs.get_status(last_run) if last_run is not None else None,
             last_at=None if submitted_ms is None else format_rfc3339(submitted_ms),
         )
 
@@ -92,7 +90,7 @@ class WorkflowRegistry:
         """Register a workflow, replacing any with the same name. May raise UserError."""
         tree = None if source is None else await trio.to_thread.run_sync(self._blobs.put_file, source)
         name = await self.ensure_registered(request.name, request.submit, tree, request.missed, request.overlap)
-        return self._build_view(self._peer.replica.coterie.registrations[name])
+        return self._build_view(self._node.coterie.registrations[name])
 
     async def ensure_registered(
         self,
@@ -123,19 +121,19 @@ class WorkflowRegistry:
             )
         blob = self._blobs.put(encode_registration(self.submitter.build_registration(submit, shared=shared)))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
-        existing = self._peer.replica.coterie.registrations.get(name)
+        existing = self._node.coterie.registrations.get(name)
         if shared and existing is not None and existing.op.shared and WORKFLOW_RUN in existing.op.events:
             # A run may have ended before this takeover or commit, without anyone having seen that yet.
             op = replace(op, listening_since_ms=existing.listening_since_ms)
-        if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
+        if existing is None or existing.op != op or (shared and existing.header.author != self._node.me):
             if not shared:  # no other member would register it again if this machine failed
                 await self._copy_blobs(get_referenced_blobs(op))
-            await self._peer.register(op)
+            await self._node.register(op)
         return name
 
     def _choose_name(self, name: str, git: RunMetadata) -> str:
         """Return a workflow's own name, unless it would replace a workflow of another repository."""
-        registrations, qualified = self._peer.replica.coterie.registrations, qualify_name(name, git)
+        registrations, qualified = self._node.coterie.registrations, qualify_name(name, git)
         if qualified in registrations:
             return qualified
         listener = self._read_stored_listener(registrations[name]) if name in registrations else None
@@ -143,7 +141,7 @@ class WorkflowRegistry:
 
     def read_polled_metadata(self, name: str) -> RunMetadata:
         """Return the metadata with which a poller registered a workflow. It is empty unless this machine stores it."""
-        coterie = self._peer.replica.coterie
+        coterie = self._node.coterie
         registration = coterie.registrations.get(name)
         if registration is None or not coterie.repositories.is_poller(registration.header.author):
             return RunMetadata()
@@ -152,7 +150,7 @@ class WorkflowRegistry:
 
     def list_files(self) -> list[RegisteredFile]:
         """Return the workflows that were registered by hand from a repository, as far as this machine stores them."""
-        coterie = self._peer.replica.coterie
+        coterie = self._node.coterie
         listeners = ((item, self._read_stored_listener(item)) for item in coterie.registrations.values())
         return list_registered_files(((item, found) for item, found in listeners if found), coterie.repositories)
 
@@ -170,18 +168,18 @@ class WorkflowRegistry:
     async def unregister(self, name: str) -> None:
         """Unregister a workflow. Raise NotFound if it is not registered."""
         existing = self.get_registration(name).op
-        await self._peer.register(Unregister(existing.name, shared=existing.shared))
+        await self._node.register(Unregister(existing.name, shared=existing.shared))
 
     async def unregister_stale(self, prefix: str, names: Collection[str], *, shared: bool = False) -> None:
         """Unregister the workflows whose names start with `prefix` and are not in `names`.
 
         Workflows that another member registered are left unchanged, unless they are `shared`.
         """
-        replica = self._peer.replica
-        for name, existing in tuple(replica.coterie.registrations.items()):
-            may_change = shared or replica.local.may_change((existing.header.author,))
+        node = self._node
+        for name, existing in tuple(node.coterie.registrations.items()):
+            may_change = shared or node.local.may_change((existing.header.author,))
             if name.startswith(prefix) and name not in names and may_change and existing.op.shared == shared:
-                await self._peer.register(Unregister(name, shared))
+                await self._node.register(Unregister(name, shared))
 
     async def fetch_inputs(self, name: str) -> InputsView:
         """Return a registered workflow's inputs, with the registered values as defaults. May raise NotFound."""
@@ -194,7 +192,7 @@ class WorkflowRegistry:
 
     def get_registration(self, name: str) -> Registration:
         """Return the workflow with this name, or the only one with this short name."""
-        registrations = self._peer.replica.coterie.registrations
+        registrations = self._node.coterie.registrations
         matches = [name] if name in registrations else [key for key in registrations if matches_path(name, key)]
         if len(matches) > 1:
             raise NotFound(f"{len(matches)} workflows match {name!r}", f"use one of: {format_truncated_list(matches)}")
@@ -220,8 +218,8 @@ class WorkflowRegistry:
             await self.fetch_workflow(registration)
             await trio.lowlevel.checkpoint()  # Parsing takes 0.5 ms per workflow, and there may be a thousand.
         listener = self._listeners.read(registration.op.workflow)
-        replica, author = self._peer.replica, registration.header.author
-        is_vouched = author == replica.me or replica.coterie.repositories.is_poller(author)
+        node, author = self._node, registration.header.author
+        is_vouched = author == node.me or node.coterie.repositories.is_poller(author)
         return listener if is_vouched else replace(listener, git=listener.git.without_fetch())
 
 

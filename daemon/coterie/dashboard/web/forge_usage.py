@@ -13,7 +13,7 @@ from coterie.network.transport.admission import RateLimiter
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 
 ACTIONS_PER_S: Final = 0.05
@@ -40,7 +40,7 @@ class ForgeUsage:
             raise RequestRejected(HTTPStatus.TOO_MANY_REQUESTS, "you have made too many changes", "wait a minute")
 
     async def list_decidable(
-        self, people: PersonActions, replica: Replica, person: Person, run: Run
+        self, people: PersonActions, replica: ReplicaQueries, person: Person, run: Run
     ) -> Mapping[str, bool]:
         """Return the result of `PersonActions.list_decidable`, or no jobs if the forge does not say."""
         if not (waiting := frozenset(spec.id for spec, _ in replica.runs.get_pending_approvals(run))):

@@ -42,7 +42,7 @@ from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RunId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.inputs import DISPATCH
 from coterie_protocols.workflow.trigger_filters import get_string_at
@@ -64,7 +64,7 @@ log = structlog.get_logger(__name__)
 class Backend:
     """The services behind the routes."""
 
-    replica: Replica
+    replica: ReplicaQueries
     daemon: Daemon
     overview: OverviewQueries
     links: RunLinks

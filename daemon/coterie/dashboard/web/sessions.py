@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from coterie.cluster.runs.links import sign_token, verify_token
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import SigningKey
@@ -23,14 +23,14 @@ _SIGNATURE_CONTEXT: Final = "coterie session"
 class PersonSessions:
     """Issues and verifies the sessions of the site at `url`, for the people of the forge `host`."""
 
-    peer: Peer
+    node: Node
     key: SigningKey
     url: str
     host: str
     now_ms: Callable[[], int]
 
     def may_issue(self) -> bool:
-        return self.peer.replica.members.may_vouch(self.peer.replica.me)
+        return self.node.members.may_vouch(self.node.me)
 
     def issue(self, person: Person) -> str:
         """Return the value of a session's cookie. Raise NotAllowed if this member may not vouch."""
@@ -42,7 +42,7 @@ class PersonSessions:
 
     def verify(self, cookie: str) -> Person | None:
         """Return the person of a valid session, or None."""
-        members = self.peer.replica.members
+        members = self.node.members
         claims, _, token = cookie.rpartition(".")
         if not verify_token(filter(members.may_vouch, members), self._build_message(claims), token):
             return None
@@ -54,14 +54,14 @@ class PersonSessions:
     async def revoke(self, cookie: str) -> None:
         """End this valid session, and all earlier ones of its person, on every member. May raise UserError."""
         id_, _, sign_outs, *_ = cookie.split(".")
-        await self.peer.write_notes(self._build_topic(id_), {self.peer.replica.me: str(int(sign_outs) + 1)})
+        await self.node.write_notes(self._build_topic(id_), {self.node.me: str(int(sign_outs) + 1)})
 
     def _count_sign_outs(self, person_id: str) -> int:
-        notes = self.peer.replica.coterie.get_notes(self._build_topic(person_id)).values()
+        notes = self.node.coterie.get_notes(self._build_topic(person_id)).values()
         return max((int(note.text) for note in notes if note.text.isdecimal()), default=0)
 
     def _build_topic(self, person_id: str) -> str:
         return f"{SIGN_OUTS_TOPIC_PREFIX}{self.host}/{person_id}"
 
     def _build_message(self, claims: str) -> bytes:
-        return json.dumps([_SIGNATURE_CONTEXT, self.peer.replica.coterie.id, self.url, self.host, claims]).encode()
+        return json.dumps([_SIGNATURE_CONTEXT, self.node.coterie.id, self.url, self.host, claims]).encode()

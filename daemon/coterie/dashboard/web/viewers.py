@@ -11,7 +11,7 @@ from coterie.forge.people.permissions import Permission
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 
 PERMISSION_S: Final = 120.0
@@ -56,7 +56,7 @@ class _Entry:
 class PermissionCache:
     """Asks the forge what people may access. A repository for which it gives no answer is not accessible."""
 
-    def __init__(self, replica: Replica, people: PersonActions) -> None:
+    def __init__(self, replica: ReplicaQueries, people: PersonActions) -> None:
         self._replica = replica
         self._people = people
         self._entries = BoundedCache[Person, _Entry](PEOPLE_MAX)

@@ -15,7 +15,7 @@ from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.pushing_steps import appears_to_push
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.action_reference import iter_action_names
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.job_names import format_job_name
@@ -166,7 +166,7 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
             assessment.pushes = True
             assessment.pushes_without_permission |= permissions.get("contents") != "write"
         (assessment.open_jobs if job.deferred or job.call else assessment.jobs).append(name)
-        assessment.obstacles += _list_obstacles(called, job, workflows.starter.peer.replica, repository.host_type)
+        assessment.obstacles += _list_obstacles(called, job, workflows.starter.node, repository.host_type)
     assessment.obstacles = list(dict.fromkeys(assessment.obstacles))
     return assessment
 
@@ -195,7 +195,7 @@ def _uses(step: Step, *prefixes: str) -> bool:
     return any(name.lower().startswith(prefixes) for name in iter_action_names(step.uses))
 
 
-def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica, host_type: str) -> Iterator[str]:
+def _list_obstacles(submission: Submission, job: PlannedJob, replica: ReplicaQueries, host_type: str) -> Iterator[str]:
     def is_offered(*labels: str) -> bool:
         return any(replica.capacity.offers(peer, labels) for peer in replica.members.find_with_role("work"))
 

@@ -73,11 +73,11 @@ class Auditor:
     def _describe_inputs(self, repository: Repository) -> object:
         state = self.poller.sync.states.get(repository.id)
         head = state and state.refs.get(state.subscription.default_ref)
-        return head, compute_digest(read_modes(self.poller.added.peer, repository.id))
+        return head, compute_digest(read_modes(self.poller.added.node, repository.id))
 
     async def audit(self, repository: Repository, *, is_leader: bool = True) -> None:
         """Update the warnings, if this machine has access. After a failure, the previous ones stay."""
-        added, peer, topic = self.poller.added, self.poller.added.peer, build_topic(repository.id, WARNINGS)
+        added, node, topic = self.poller.added, self.poller.added.node, build_topic(repository.id, WARNINGS)
         self._audited[repository.id] = self._describe_inputs(repository), trio.current_time()
         entry = added.find_entry(repository)
         if entry is None or entry.host_type not in FORGE_TYPES or repository.state:
@@ -92,20 +92,20 @@ class Auditor:
             expiry = None if is_renewed else response.find_token_expiry(EXPIRY_NOTICE_S)
             self._expiring[repository.id] = api.token if expiry else None
             notes = {
-                EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else "",
-                APP_PREFIX + peer.replica.me: app.id if app else "",
+                EXPIRY_PREFIX + node.me: f"{expiry:%Y-%m-%d}" if expiry else "",
+                APP_PREFIX + node.me: app.id if app else "",
             }
             if is_leader:
                 subscription = await added.subscribe(repository, entry)
                 state = await fetch_state(self.poller.sync.starter, subscription, app, BRANCHES_MAX)
-                notes |= {key: "" for key in read_notes(peer, topic) if not key.startswith(MEMBER_PREFIXES)}
+                notes |= {key: "" for key in read_notes(node, topic) if not key.startswith(MEMBER_PREFIXES)}
                 warnings = [*_list_warnings(state), *(() if app else _check_token(response))]
-                current = peer.replica.coterie.repositories.get(repository.id)  # a move may just have enabled them
+                current = node.coterie.repositories.get(repository.id)  # a move may just have enabled them
                 if current is not None and current.comment_commands.isdecimal():
                     warnings += await find_command_obstacles(api, repository.full_name)
                 notes |= {str(index): text for index, text in enumerate(warnings)}
-            if peer.replica.coterie.repositories.get(repository.id) is not None:
-                await update_notes(peer, topic, notes)
+            if node.coterie.repositories.get(repository.id) is not None:
+                await update_notes(node, topic, notes)
         except UserError as error:  # the poller reports the same problem
             self._audited[repository.id] = None, trio.current_time()  # retry after AUDIT_INTERVAL_S_MIN
             log.info("cannot audit a repository", repository=repository.name, reason=error.message)

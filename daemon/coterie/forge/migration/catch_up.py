@@ -75,11 +75,11 @@ class CatchUp:
         return notes
 
     def _find_started_here(self, number: int, head: str) -> set[str]:
-        replica, files = self.workflows.starter.peer.replica, set[str]()
-        for run in replica.runs.all:
+        node, files = self.workflows.starter.node, set[str]()
+        for run in node.runs.all:
             origin = run.origin
             if origin and origin.trigger_key and head in origin.trigger_key.key and not run.invalidation:
-                provenance = replica.coterie.repositories.get_provenance(run)
+                provenance = node.coterie.repositories.get_provenance(run)
                 subject = (provenance.repository_id, provenance.pull_request) if provenance else None
                 if subject == (self.workflows.repository.id, number) and not origin.is_trial:
                     files.add(get_file_name(origin.file[1]))
@@ -106,6 +106,6 @@ class CatchUp:
         for path in paths:
             op = await self.workflows.build_reported_run(path, event)
             if head:
-                op = place_at_commit(starter.peer.replica, op, subject, head, f"{subject}/head")
+                op = place_at_commit(starter.node, op, subject, head, f"{subject}/head")
             await starter.automatic.submit(op)
         return list(map(get_file_name, paths))

@@ -8,12 +8,12 @@ from coterie.cluster.triggers.migration_views import ComparisonView
 from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.migration.state import MigrationState
 from coterie_protocols.formats.commit_ids import COMMIT_ID
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 RUNS_MAX: Final = 20
 
 
-async def compare_runs(replica: Replica, state: MigrationState) -> list[ComparisonView]:
+async def compare_runs(replica: ReplicaQueries, state: MigrationState) -> list[ComparisonView]:
     """Return the comparisons for the newest shadow runs, newest first. May raise ApiError."""
     runs, comparisons = replica.runs, list[ComparisonView]()
     trials = [(run, run.origin) for run in runs.all if run.origin and run.origin.is_trial and not run.invalidation]

@@ -33,7 +33,7 @@ from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.responses import ApiError, is_denied, is_temporary
 from coterie.forge.sync.added_poller import read_pollers
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
@@ -59,8 +59,8 @@ class Handover:
     waiting: Mapping[RunId, str] = field(default_factory=dict[RunId, str])
 
     @property
-    def _peer(self) -> Peer:
-        return self.sync.starter.peer
+    def _node(self) -> Node:
+        return self.sync.starter.node
 
     # -- moving -----------------------------------------------------------------------------------------------------
 
@@ -92,26 +92,26 @@ class Handover:
         previous = {file: f"{state.get_mode(file)} {state.forge_states.get(file)}" for file in self.files}
         previous |= {build_binding_key(check): str(check.app_id) for check in self._list_provided()}
         recorded = state.read_undo_notes()
-        await update_notes(self._peer, state.undo_topic, previous | recorded)
+        await update_notes(self._node, state.undo_topic, previous | recorded)
         for index, check in enumerate(self.list_bound()):
             async with self._forget_if_denied(() if index else previous.keys() - recorded):
                 await bind_check(actions.api, actions.full_name, check, 0)
         # Once such a workflow is disabled, a poller would take the events that the forge has run for its own.
         returned = [file for file in self._list_active() if state.get_mode(file) == "moved"]
-        await write_modes(self._peer, state.repository.id, dict.fromkeys(returned, "off"))
+        await write_modes(self._node, state.repository.id, dict.fromkeys(returned, "off"))
         before = await self._fetch_refs()
         for index, file in enumerate(self._list_active()):
             async with self._forget_if_denied(() if index or self.list_bound() else previous.keys() - recorded):
                 await actions.set_enabled(file, is_enabled=False)
         numbering, recorded_refs = await self._record_history()
         unfinished = [UNFINISHED_PREFIX + file for file in self.files]
-        await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, "yes"))
+        await update_notes(self._node, state.undo_topic, dict.fromkeys(unfinished, "yes"))
         await self._switch_modes()
         # A poller with the old modes records events without their runs, and no other poller would repeat those.
         await self._wait_for_pollers("the move has not finished", risk="skip the events of its workflows")
         after = await self._fetch_refs()
         started = await CatchUp(state.workflows, actions, recorded_refs, self.files).start_moved_runs()
-        await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, ""))
+        await update_notes(self._node, state.undo_topic, dict.fromkeys(unfinished, ""))
         return [*earlier, *numbering, *_describe_gap(before, after), *started]
 
     @asynccontextmanager
@@ -121,7 +121,7 @@ class Handover:
             yield
         except ApiError as error:
             if is_denied(error):
-                await update_notes(self._peer, self.state.undo_topic, dict.fromkeys(keys, ""))
+                await update_notes(self._node, self.state.undo_topic, dict.fromkeys(keys, ""))
             raise
 
     def _list_active(self) -> list[str]:
@@ -134,9 +134,9 @@ class Handover:
             modes = {file: "run" for file in state.assessments if state.get_mode(file) == "run"} | {OTHERS: "off"}
         modes |= dict.fromkeys(self.staying, "off") | dict.fromkeys(self.files, "moved")
         if self.grants_write:
-            await update_notes(self._peer, state.undo_topic, {WRITE_DEFAULT_KEY: "yes"})
+            await update_notes(self._node, state.undo_topic, {WRITE_DEFAULT_KEY: "yes"})
             await self._set_default_permissions("write")
-        await write_modes(self._peer, state.repository.id, modes)
+        await write_modes(self._node, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it registers and ends the schedules
 
     async def _set_default_permissions(self, level: str) -> None:
@@ -157,8 +157,8 @@ class Handover:
                 state.assessments[file].path, await workflows.read_files(event.commit), event
             )
             if (missing := last + 1 - workflows.get_next_number(request)) > 0:
-                offset = read_notes(self._peer, topic).get(file, "")
-                await update_notes(self._peer, topic, {file: str(missing + (int(offset) if offset.isdecimal() else 0))})
+                offset = read_notes(self._node, topic).get(file, "")
+                await update_notes(self._node, topic, {file: str(missing + (int(offset) if offset.isdecimal() else 0))})
         note = (
             f"the forge did not list its runs of {', '.join(unknown)}, so `github.run_number` does not continue there"
         )
@@ -256,18 +256,18 @@ class Handover:
             self._require_pollers_online("undo", modes)
         await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
         await self.sync.sync(state.workflows.subscription, is_leader=False)
-        await write_modes(self._peer, state.repository.id, modes)
+        await write_modes(self._node, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         if set(self.files) & set(state.list_touched()):  # the end of shadow runs starts nothing on the forge
             await self._wait_for_pollers("the workflows run nowhere at the moment", risk="still start them")
-        await cancel_waiting_runs(self._peer, self.waiting)  # an approval would deploy them after the forge's runs
+        await cancel_waiting_runs(self._node, self.waiting)  # an approval would deploy them after the forge's runs
         await self._reset_schedules()  # a scheduled time may have passed
         if self._revokes_write():
             await self._set_default_permissions("")
-            await update_notes(self._peer, state.undo_topic, {WRITE_DEFAULT_KEY: ""})
+            await update_notes(self._node, state.undo_topic, {WRITE_DEFAULT_KEY: ""})
         for file in self.files:
             notes += await self._enable(file) if file in self.list_to_enable() else []
-            await update_notes(self._peer, state.undo_topic, {file: "", UNFINISHED_PREFIX + file: ""})
+            await update_notes(self._node, state.undo_topic, {file: "", UNFINISHED_PREFIX + file: ""})
         for file, (mode, forge_state) in previous.items():
             if forge_state == "unknown":
                 first = f"push to {state.repository.default_branch}, so that no scheduled run is repeated, and then "
@@ -275,7 +275,7 @@ class Handover:
             notes += [f"{file} no longer runs here"] if (mode, modes[file]) == ("run", "off") else []
         for check in self._list_returned():
             if not self._is_rebound(check):
-                await update_notes(self._peer, state.undo_topic, {build_binding_key(check): ""})
+                await update_notes(self._node, state.undo_topic, {build_binding_key(check): ""})
         return [*notes, *_describe_gap(before, await self._fetch_refs()), *await self._restore_bindings()]
 
     async def _enable(self, file: str) -> list[str]:
@@ -294,14 +294,14 @@ class Handover:
 
     def _list_unaware_pollers(self, changes: Mapping[str, str]) -> list[PeerId]:
         """Return the members with access that have not acknowledged the modes, after applying `changes` to those."""
-        peer, repository = self._peer, self.state.repository
-        digest = compute_digest({**read_modes(peer, repository.id), **changes})
-        digests = read_notes(peer, build_topic(repository.id, ACKNOWLEDGED))
-        return [member for member in read_pollers(peer, repository) if digests.get(member, "") != digest]
+        node, repository = self._node, self.state.repository
+        digest = compute_digest({**read_modes(node, repository.id), **changes})
+        digests = read_notes(node, build_topic(repository.id, ACKNOWLEDGED))
+        return [member for member in read_pollers(node, repository) if digests.get(member, "") != digest]
 
     def _require_pollers_online(self, step: str, changes: Mapping[str, str]) -> None:
         """Leave the workflows where they are if it is already known that the step could not finish."""
-        members = self._peer.replica.members
+        members = self._node.members
         offline = [member for member in self._list_unaware_pollers(changes) if not members.is_online(member)]
         if offline:
             raise TryLater(
@@ -312,13 +312,13 @@ class Handover:
 
     async def _wait_for_pollers(self, problem: str, *, risk: str) -> None:
         """Raise TryLater if some have not acknowledged the modes. `risk` is what such a poller may do."""
-        peer, repository = self._peer, self.state.repository
-        await acknowledge_modes(peer, repository.id)
+        node, repository = self._node, self.state.repository
+        await acknowledge_modes(node, repository.id)
 
         def list_waiting() -> list[str]:
-            return sorted(map(peer.replica.members.get_name, self._list_unaware_pollers({})))
+            return sorted(map(node.members.get_name, self._list_unaware_pollers({})))
 
-        with peer.changes.watch() as changes, trio.move_on_after(ACKNOWLEDGE_S_MAX):
+        with node.changes.watch() as changes, trio.move_on_after(ACKNOWLEDGE_S_MAX):
             while list_waiting():
                 await changes.wait()
         if waiting := list_waiting():
@@ -365,7 +365,7 @@ class Handover:
                 )
                 continue
             await bind_check(actions.api, actions.full_name, check, self._get_former_app(check))
-            await update_notes(self._peer, self.state.undo_topic, {build_binding_key(check): ""})
+            await update_notes(self._node, self.state.undo_topic, {build_binding_key(check): ""})
         return notes
 
 

@@ -123,10 +123,10 @@ class Importer:
         imported = ("branch_policy", "required_reviewers") if reviewers else ("branch_policy",)
         replaced = ", ".join(rule for rule in environment["rules"] if rule not in imported)
         branches, tags = ([pattern for kind, pattern in refs if kind == wanted] for wanted in ("branch", "tag"))
-        replica = self.sharing.peer.replica
+        node = self.sharing.node
         # Reviewers can approve only after someone has set up sign-in, which a migration does not do.
-        approves_here = replica.local.may("work") if reviewers else bool(replaced)
-        approvers = (*reviewers, replica.me) if approves_here else reviewers
+        approves_here = node.local.may("work") if reviewers else bool(replaced)
+        approvers = (*reviewers, node.me) if approves_here else reviewers
         view = EnvironmentView(name, self.repository.name, tuple(branches), tuple(tags), approvers)
         await self.sharing.set_environment(replace(view, prevent_self_review=environment["prevent_self_review"]))
         notes = [f"imported the rules of the environment {name}"]

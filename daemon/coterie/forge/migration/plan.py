@@ -11,7 +11,7 @@ from coterie.forge.migration.imports import Importer
 from coterie.forge.migration.state import MigrationState
 from coterie.forge.tokens import build_token_url
 from coterie_protocols.errors import NotFound, UserError, suggest_names
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.secret_usage import ALL
 
 
@@ -128,6 +128,6 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
         yield "the token cannot read the branch rules, so check that none is bound to the forge's Actions"
 
 
-def _can_run_forks(replica: Replica) -> bool:
+def _can_run_forks(replica: ReplicaQueries) -> bool:
     policies = map(replica.capacity.get_policy, replica.members.find_with_role("work"))
     return any(policy.untrusted and policy.sandbox_gap in ("", "containers") for policy in policies)

@@ -90,7 +90,7 @@ class MigrationService:
                 notes += await describe_runs_on_forge(state, chosen)
             elif step == "undo":
                 notes += describe_runs_here(sync.replica, state, chosen, handover.waiting if is_dry_run else ())
-            notes += list_handover_problems(added.peer, repository)
+            notes += list_handover_problems(added.node, repository)
             notes += (*list_outages(state), *list_expiries(sync.replica, repository).values())
             return MigrationView(
                 repository=repository.name,
@@ -129,7 +129,7 @@ class MigrationService:
     async def _apply(self, handover: Handover, step: MigrationStep) -> list[str]:
         state, files = handover.state, handover.files
         if step == "shadow":
-            await write_modes(self.sharing.peer, state.repository.id, dict.fromkeys(files, "shadow"))
+            await write_modes(self.sharing.node, state.repository.id, dict.fromkeys(files, "shadow"))
             await handover.sync.sync(state.workflows.subscription)  # it ends the schedules of workflows that ran here
             await CatchUp(state.workflows, state.actions, state.refs, files).start_shadow_runs()
             return []

@@ -49,16 +49,16 @@ class MigrationState:
         return build_topic(self.repository.id, UNDO)
 
     def read_undo_notes(self) -> dict[str, str]:
-        return read_notes(self.workflows.starter.peer, self.undo_topic)
+        return read_notes(self.workflows.starter.node, self.undo_topic)
 
     def get_mode(self, file: str) -> Mode:
         return self.workflows.subscription.get_mode(file)
 
     def list_touched(self) -> list[str]:
-        return list_touched(self.workflows.starter.peer, self.repository.id)
+        return list_touched(self.workflows.starter.node, self.repository.id)
 
     def list_interrupted(self) -> list[str]:
-        return list_interrupted(self.workflows.starter.peer, self.repository.id)
+        return list_interrupted(self.workflows.starter.node, self.repository.id)
 
     def list_disabled(self) -> list[str]:
         """Return the workflows that are disabled on the forge, but not by a move. That may be on purpose."""

@@ -6,9 +6,9 @@ from typing import Final
 from coterie.cluster.views import RUN_CHARS_SHOWN
 from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.migration.state import MigrationState
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import get_gate, has_unevaluated_condition
 from coterie_protocols.scheduling.run import Run
 
@@ -27,7 +27,7 @@ async def describe_runs_on_forge(state: MigrationState, files: Sequence[str]) ->
 
 
 def describe_runs_here(
-    replica: Replica, state: MigrationState, files: Sequence[str], cancelled: Collection[RunId] = ()
+    replica: ReplicaQueries, state: MigrationState, files: Sequence[str], cancelled: Collection[RunId] = ()
 ) -> list[str]:
     """Return a note for each of `files` that the coterie is still running, apart from the `cancelled` runs."""
     commands: dict[str, list[str]] = {}
@@ -41,21 +41,21 @@ def describe_runs_here(
     ]
 
 
-def find_waiting_runs(replica: Replica, state: MigrationState, files: Collection[str]) -> dict[RunId, str]:
+def find_waiting_runs(replica: ReplicaQueries, state: MigrationState, files: Collection[str]) -> dict[RunId, str]:
     """Return the runs of `files` that wait for approval, each with its file."""
     unfinished = _iter_unfinished(replica, state)
     return {run.id: file for file, run in unfinished if file in files and _waits_for_approval(replica, run)}
 
 
-async def cancel_waiting_runs(peer: Peer, runs: Iterable[RunId]) -> None:
+async def cancel_waiting_runs(node: Node, runs: Iterable[RunId]) -> None:
     """Cancel those of `runs` that nobody has approved in the meantime. May raise UserError."""
     for id_ in runs:
         for _ in range(2):  # a job with `if: always()` survives the first cancellation
-            if (run := peer.replica.runs.get(id_)) and _waits_for_approval(peer.replica, run):
-                await peer.cancel(id_, "the workflow has moved back to the forge")
+            if (run := node.runs.get(id_)) and _waits_for_approval(node, run):
+                await node.cancel(id_, "the workflow has moved back to the forge")
 
 
-def _waits_for_approval(replica: Replica, run: Run) -> bool:
+def _waits_for_approval(replica: ReplicaQueries, run: Run) -> bool:
     """Return whether a run has reached an approval, even if that waits for its concurrency group or its `if`."""
     gates = (replica.runs.get_task(run, spec.id) for spec in run.specs.values() if get_gate(spec))
     return any(
@@ -64,7 +64,7 @@ def _waits_for_approval(replica: Replica, run: Run) -> bool:
     )
 
 
-def _iter_unfinished(replica: Replica, state: MigrationState) -> Iterator[tuple[str, Run]]:
+def _iter_unfinished(replica: ReplicaQueries, state: MigrationState) -> Iterator[tuple[str, Run]]:
     """Yield the repository's unfinished runs with their files, except for pull requests and trials."""
     for run in replica.runs.unfinished:
         origin, provenance = run.origin, replica.coterie.repositories.get_provenance(run)

@@ -11,7 +11,7 @@ from coterie.cluster.view_builders import format_run_command
 from coterie.forge.api import GitHubApi
 from coterie.forge.people.permissions import Permission, fetch_permission, is_team_member, resolve_approver
 from coterie.forge.sync.service import RepositoryService
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team, name_forge_approver
@@ -45,7 +45,7 @@ class _Access:
 class PersonActions:
     """The methods raise UserError. To a person who cannot read it, a repository or run does not exist."""
 
-    peer: Peer
+    node: Node
     repositories: RepositoryService
     reruns: RerunPlanner
 
@@ -55,19 +55,19 @@ class PersonActions:
 
     async def rerun(self, person: Person, run_id: str, *, failed: bool = False, job: str | None = None) -> RunId:
         run = await self._find_changeable(person, run_id)
-        return await self.peer.submit(await self.build_rerun(person, run, RerunRequest(failed=failed, job=job)))
+        return await self.node.submit(await self.build_rerun(person, run, RerunRequest(failed=failed, job=job)))
 
     async def build_rerun(self, person: Person, run: Run, request: RerunRequest) -> Submit:
         """Return the op for a rerun that the person is known to be allowed."""
         op = replace(await self.reruns.build_op(run, request), person=person)
-        require_capacity(op, self.peer.replica)
+        require_capacity(op, self.node)
         return op
 
     async def cancel(self, person: Person, run_id: str) -> None:
         """Cancel a run, unless it has finished."""
         run = await self._find_changeable(person, run_id)
-        if not self.peer.replica.runs.has_ended(run):
-            await self.peer.cancel(run.id, f"cancelled by {person.login}", person)
+        if not self.node.runs.has_ended(run):
+            await self.node.cancel(run.id, f"cancelled by {person.login}", person)
 
     async def dispatch(
         self, person: Person, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]
@@ -88,12 +88,12 @@ class PersonActions:
         if not reject:
             gates = await self._exclude_self_review(person, run, gates)
         tasks = tuple(spec.id for spec, _ in gates)
-        await decide_tasks(self.peer, run, lambda: tasks, reject, comment, person)
+        await decide_tasks(self.node, run, lambda: tasks, reject, comment, person)
 
     async def list_decidable(self, person: Person, run_id: str) -> dict[str, bool]:
         """Return the waiting tasks that a person may reject, each with whether to offer its approval as well."""
         run, access = await self._find_run(person, run_id)
-        if not self.peer.replica.runs.get_pending_approvals(run):
+        if not self.node.runs.get_pending_approvals(run):
             return {}
         try:
             person, gates = await self._select_gates(person, run, access, None)
@@ -109,11 +109,11 @@ class PersonActions:
 
     async def resolve_approvers(self, approvers: Sequence[str], repository: str) -> tuple[str, ...]:
         """Look up each `@login` and `@org/slug` on a repository's forge, or without one, on the only forge."""
-        replica = self.peer.replica
-        names = {text for text in approvers if text.startswith("@")}.difference(replica.members.get_names().values())
+        node = self.node
+        names = {text for text in approvers if text.startswith("@")}.difference(node.members.get_names().values())
         if not names:
             return tuple(approvers)
-        records = [item for item in replica.coterie.repositories if item.api_url and not item.state]
+        records = [item for item in node.coterie.repositories if item.api_url and not item.state]
         if repository:
             records = [item for item in records if item.name == normalize_repository_name(repository)]
         is_unambiguous = len({item.server_url for item in records}) == 1
@@ -134,16 +134,16 @@ class PersonActions:
         return (subscription.api, access.repository.full_name) if subscription and subscription.api else None
 
     async def _fetch_access(self, person: Person, repository_id: str) -> _Access:
-        record = self.peer.replica.coterie.repositories.get(repository_id)
+        record = self.node.coterie.repositories.get(repository_id)
         if record is None or not record.name.startswith(f"{person.host}/"):
             return _Access("none")
         found = await self._connect(repository_id)
         return _Access(await fetch_permission(*found, person), found[0]) if found else _Access("none")
 
     async def _find_run(self, person: Person, run_id: str) -> tuple[Run, _Access]:
-        replica = self.peer.replica
-        run = replica.runs.get(RunId(run_id))
-        provenance = run and replica.coterie.repositories.get_provenance(run)
+        node = self.node
+        run = node.runs.get(RunId(run_id))
+        provenance = run and node.coterie.repositories.get_provenance(run)
         access = await self._fetch_access(person, provenance.repository_id) if provenance else _Access("none")
         if run is None or access.permission == "none":
             raise NotFound("run not found")
@@ -160,7 +160,7 @@ class PersonActions:
 
     def is_changeable(self, run: Run) -> bool:
         """Return whether a run has only files from the forge. A person must not lend this member's name to others."""
-        runs, repositories = self.peer.replica.runs, self.peer.replica.coterie.repositories
+        runs, repositories = self.node.runs, self.node.coterie.repositories
         original = runs.get_original(run)
         first, current = map(repositories.get_provenance, (original, run))
         is_same = first and current and first.is_fetched and first.repository_id == current.repository_id
@@ -169,16 +169,16 @@ class PersonActions:
     def _require_writer(self, person: Person, permission: Permission) -> None:
         if permission != "write":
             raise NotAllowed(f"{person.login} does not have write access to the repository")
-        self.peer.replica.members.require_voucher()
+        self.node.members.require_voucher()
 
     async def _select_gates(self, person: Person, run: Run, access: _Access, job: str | None) -> tuple[Person, _Gates]:
         """Return the person with the teams that matter, and the tasks that they may decide."""
         assert access.api is not None, "the person has a permission"
-        replica = self.peer.replica
-        replica.members.require_voucher()
+        node = self.node
+        node.members.require_voucher()
         if is_fork_request(run):
             self._require_writer(person, access.permission)
-        gates, teams = list_waiting_gates(replica, run, job), dict[str, bool]()
+        gates, teams = list_waiting_gates(node, run, job), dict[str, bool]()
         for _, gate in (item for item in gates if not may_decide(run, item[1], replace(person, teams=()))):
             for team in filter(None, (get_team(entry, person.host) for entry in gate.approvers)):
                 if team not in teams:
@@ -195,7 +195,7 @@ class PersonActions:
         """Return the gates that the person may also approve. Raise NotAllowed if there are none."""
         if any(gate.prevents_self_review for _, gate in gates):
             plan = await self.reruns.fetch_plan(run)
-            if is_self_review(person, self.peer.replica.runs.list_all_initiators(run), plan):
+            if is_self_review(person, self.node.runs.list_all_initiators(run), plan):
                 allowed = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
                 if not allowed and has_unknown_actor(plan):
                     raise _UnknownActor(run, gates)

@@ -73,7 +73,7 @@ class CommentCommands:
         """Execute the new commands, and return any problem. This costs no request unless a pull request has changed."""
         if not repository.comment_commands.isdecimal() or not pulls:
             return ""
-        if api.token is None or not self.people.peer.replica.transitions.is_enabled:
+        if api.token is None or not self.people.node.transitions.is_enabled:
             return "comment commands need a token, and 0.4.0 or later on every member"
         activity = {number: (pull.get("updated_at"), pull.get("comments")) for number, pull in pulls.items() if pull}
         memory, fingerprint = self._memories.setdefault(repository.id, _Memory()), (activity, api.token.digest)
@@ -95,7 +95,7 @@ class CommentCommands:
     ) -> bool:
         """Return whether every command has been handled. `listed` are numbers that belong to pull requests."""
         since_ms = int(repository.comment_commands)
-        comments = await memory.reader.list_commands(api, repository.full_name, self.people.peer, since_ms)
+        comments = await memory.reader.list_commands(api, repository.full_name, self.people.node, since_ms)
         memory.on_issues &= {comment.id for comment in comments}
         totals = Counter(comment.person.id for comment in comments)
         executions = (_Execution(self.people, repository, api, comment) for comment in comments)
@@ -149,11 +149,11 @@ class _Execution:
         return f"comment/{self.comment.id}"
 
     def is_recorded(self) -> bool:
-        return any(self.people.peer.replica.transitions.iterate_history(self.repository.cursor_topic, self._subject))
+        return any(self.people.node.transitions.iterate_history(self.repository.cursor_topic, self._subject))
 
     async def run(self, pull: Document) -> bool:
         """Execute the command and respond to it. Return False if it has to be tried again. May raise ApiError."""
-        name, comment, peer = self.repository.full_name, self.comment, self.people.peer
+        name, comment, node = self.repository.full_name, self.comment, self.people.node
         reason, is_writer = "", False
         try:
             if await is_gitea_bot(self.api, comment.person):
@@ -166,7 +166,7 @@ class _Execution:
         except UserError as error:
             if isinstance(error, ApiError) and not is_denied(error):
                 raise
-            if isinstance(error, TryLater) and peer.now().wall_ms < comment.written_ms + RETRY_MS_MAX:
+            if isinstance(error, TryLater) and node.now().wall_ms < comment.written_ms + RETRY_MS_MAX:
                 return False
             log.info("a comment command did nothing", comment=comment.id, reason=format_with_hint(error))
             reason = _describe_failure(error, self.api)
@@ -181,16 +181,16 @@ class _Execution:
         return True
 
     async def _record(self, reruns: Sequence[Submit]) -> None:
-        peer, topic = self.people.peer, self.repository.cursor_topic
+        node, topic = self.people.node, self.repository.cursor_topic
         await self.people.repositories.sync.starter.automatic.copy_blobs_of(reruns)
-        transition = build_transition(topic, self._subject, None, {}, peer.replica.me, peer.now().wall_ms)
+        transition = build_transition(topic, self._subject, None, {}, node.me, node.now().wall_ms)
         order = ForgeOrder(awaited=(transition.ref,))
-        await peer.observe((transition,), [replace(op, forge_order=order) for op in reruns])
+        await node.observe((transition,), [replace(op, forge_order=order) for op in reruns])
 
     async def _execute(self, pull: Document) -> Sequence[Submit]:
         """Return the reruns to record."""
         try:
-            self.people.peer.replica.members.require_voucher()
+            self.people.node.members.require_voucher()
         except NotAllowed as error:
             raise _Refused(f"{error.message.replace('this machine', 'the polling machine')}; {error.hint}") from None
         head = parse_commit_id(pull["head"]["sha"])
@@ -207,24 +207,24 @@ class _Execution:
 
     def _list_attempts(self, pull: Document, head: str) -> list[Run]:
         """Return the runs and reruns of the pull request, and of the push of its head, oldest first."""
-        replica, attempts = self.people.peer.replica, list[Run]()
+        node, attempts = self.people.node, list[Run]()
         branch = None if is_from_fork(pull) else BRANCH + str(pull["head"]["ref"])
-        for run in replica.runs.all:
-            original = replica.runs.get_original(run)
+        for run in node.runs.all:
+            original = node.runs.get_original(run)
             origin = original.origin
             if origin is None or origin.trigger_key is None or origin.is_trial or is_fork_request(original):
                 continue
             is_push = origin.event == "push" and origin.ref == branch and head in origin.trigger_key.key
             if is_push or origin.trigger_key.key.startswith(f"{origin.event}/{self.comment.number}/"):
-                provenance = replica.coterie.repositories.get_provenance(original)
+                provenance = node.coterie.repositories.get_provenance(original)
                 is_own = provenance is not None and provenance.repository_id == self.repository.id
                 is_related = is_push or origin.event.startswith("pull_request")
                 if is_own and is_related and not run.invalidation and self.people.is_changeable(run):
                     attempts.append(run)
-        return sorted(attempts, key=lambda run: (_get_time(replica.runs.get_original(run)), get_run_attempt(run)))
+        return sorted(attempts, key=lambda run: (_get_time(node.runs.get_original(run)), get_run_attempt(run)))
 
     async def _build_reruns(self, attempts: Sequence[Run], head: str) -> list[Submit]:
-        runs, newest = self.people.peer.replica.runs, dict[object, Run]()
+        runs, newest = self.people.node.runs, dict[object, Run]()
         for run in attempts:
             if (origin := runs.get_original(run).origin) and origin.trigger_key and head in origin.trigger_key.key:
                 newest[origin.file[1], origin.event] = run
@@ -243,23 +243,23 @@ class _Execution:
         return reruns
 
     async def _cancel(self, attempts: Sequence[Run]) -> None:
-        peer, person = self.people.peer, self.comment.person
-        runs = peer.replica.runs
+        node, person = self.people.node, self.comment.person
+        runs = node.runs
         running = [run for run in attempts if not runs.has_ended(run) and _get_time(run) < self.comment.written_ms]
         if not running:
             raise _Refused("no run is in progress")
         for run in running:
             if runs.get_cancellation(run) is None:  # a second cancellation would also stop the cleanup jobs
-                await peer.cancel(run.id, f"cancelled by {person.login}", person)
+                await node.cancel(run.id, f"cancelled by {person.login}", person)
 
     async def _approve(self, pull: Document, head: str) -> None:
         if not is_from_fork(pull):
             raise _Refused("only pull requests from forks are approved by comment")
         if self.comment.command.commit.lower() != head:  # the reply omits the head, which nobody may have reviewed
             raise _Refused("it needs the full ID of the pull request's current head commit")
-        runs = self.people.peer.replica.runs
+        runs = self.people.node.runs
         request = runs.find_by_trigger(find_request_key(runs, self.repository.id, self.comment.number, head))
-        if request is None and self.people.peer.now().wall_ms < self.comment.written_ms + RETRY_MS_MAX:
+        if request is None and self.people.node.now().wall_ms < self.comment.written_ms + RETRY_MS_MAX:
             raise TryLater("the commit is not recorded yet")
         if request is None or get_decision(request, runs) == "rejected":
             raise _Refused("this commit is not waiting for approval")

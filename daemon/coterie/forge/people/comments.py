@@ -16,7 +16,7 @@ from coterie.forge.people.permissions import parse_person
 from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.reporting.senders import COMMENT_MARKER
 from coterie.forge.responses import ApiError, ApiResponse
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.people import ACCOUNT_NAME, Person
 
 AGE_MS_MAX: Final = 3_600_000
@@ -49,22 +49,22 @@ class CommentReader:
     _resume_ms: int = 0
     """The forge's time before which all commands are remembered."""
 
-    async def list_commands(self, api: GitHubApi, full_name: str, peer: Peer, since_ms: int) -> list[CommandComment]:
+    async def list_commands(self, api: GitHubApi, full_name: str, node: Node, since_ms: int) -> list[CommandComment]:
         """Return the unedited commands that people have written since a time, oldest first. May raise ApiError."""
-        sent_ms, comments, dates = peer.now().wall_ms, dict(self._remembered), list[int]()
+        sent_ms, comments, dates = node.now().wall_ms, dict(self._remembered), list[int]()
         start_ms = max(self._resume_ms, (sent_ms // AGE_MS_MAX - 2) * AGE_MS_MAX)  # the clocks may differ
         start = datetime.fromtimestamp(start_ms // _SECOND_MS, UTC)
         path, params = f"/repos/{full_name}/issues/comments", {"since": f"{start:%Y-%m-%dT%H:%M:%SZ}"}
         async with aclosing(api.iter_pages(path, params, is_capped=False)) as pages:
             async for page in pages:
                 with page.read() as documents:
-                    skew_ms = _measure_skew(page, sent_ms, peer.now().wall_ms)
+                    skew_ms = _measure_skew(page, sent_ms, node.now().wall_ms)
                     dates += [sent_ms - skew_ms] if "date" in page.headers else []
                     for document in documents or ():
                         comments.pop(int(document["id"]), None)  # it may have been edited
                         if comment := _parse_comment(api, document, skew_ms):
                             comments[comment.id] = comment
-        oldest_ms = max(since_ms, peer.now().wall_ms - AGE_MS_MAX)
+        oldest_ms = max(since_ms, node.now().wall_ms - AGE_MS_MAX)
         current = {id_: comment for id_, comment in sorted(comments.items()) if comment.written_ms > oldest_ms}
         if len(dates) > 1:
             self._remembered, self._resume_ms = current, min(dates) - OVERLAP_MS

@@ -31,16 +31,16 @@ class RelayTokenIssuer:
     async def issue(
         self, run: RunId, claim: Cid, permissions: PermissionResolver, supplied: str = ""
     ) -> AsyncGenerator[JobToken | None]:
-        replica = self.server.peer.replica
-        record = replica.runs.get(run)
-        provenance = record and replica.coterie.repositories.get_provenance(record)
+        node = self.server.node
+        record = node.runs.get(run)
+        provenance = record and node.coterie.repositories.get_provenance(record)
         if not record or not record.submission or not provenance:
             yield None
             return
         # The poller that submitted the run has an up-to-date mirror, and sees the record of a job's push immediately.
         asks_all = provenance.is_added and not supplied  # other members may not be allowed to read the secret
-        relays = _RelayFinder(self, [record.submission.header.author, replica.me], asks_all)
-        repository = replica.coterie.repositories.get(provenance.repository_id)
+        relays = _RelayFinder(self, [record.submission.header.author, node.me], asks_all)
+        repository = node.coterie.repositories.get(provenance.repository_id)
         requested = permissions(get_default_permissions(repository.default_permissions if repository else ""))
         request = RelayRequest(
             run=run, claim=claim, permissions=dict(requested), is_supplied=bool(supplied), reports_redirects=True
@@ -64,7 +64,7 @@ class RelayTokenIssuer:
     @asynccontextmanager
     async def open_stream(self, member: PeerId) -> AsyncGenerator[trio.abc.HalfCloseableStream]:
         """Open a stream to a member's relay, which may be this member's."""
-        if member != self.server.peer.replica.me:
+        if member != self.server.node.me:
             async with self.streams.connect(member, RELAY_SERVICE) as stream:
                 yield stream
             return
@@ -91,7 +91,7 @@ class _RelayFinder:
         self, request: RelayRequest, resources: AsyncExitStack
     ) -> tuple[trio.abc.HalfCloseableStream, RelayReply]:
         """Return a stream to the first relay that grants the request. Raise RelayError if none does."""
-        members = self.issuer.server.peer.replica.members
+        members = self.issuer.server.node.members
         online, problems = members.online, list[str]()
         for member in dict.fromkeys((*self.preferred, *(sorted(online) if self.asks_all else ()))):
             async with AsyncExitStack() as attempt:

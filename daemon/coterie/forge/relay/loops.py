@@ -14,7 +14,7 @@ from coterie.cluster.repository_records import JOB_PUSHES, ROUND_PREFIX, update_
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.repositories.forge_actions import ForgeRun
 from coterie.forge.responses import ApiError
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.scheduling.run import Run
@@ -45,7 +45,7 @@ class _Round(NamedTuple):
 class LoopGuard:
     """The guard of one run, which a push by `actor` has started. `list_runs` returns the forge's runs of a commit."""
 
-    peer: Peer
+    node: Node
     repository_id: str
     actor: str
     detected_s: float
@@ -57,7 +57,7 @@ class LoopGuard:
 
     async def record(self, commit: str) -> None:
         """Record that the run pushes a commit. Raise UserError on failure."""
-        await update_notes(self.peer, self._topic, {f"{ROUND_PREFIX}{int(self.detected_s)}/{commit}": self.actor})
+        await update_notes(self.node, self._topic, {f"{ROUND_PREFIX}{int(self.detected_s)}/{commit}": self.actor})
 
     async def require_no_loop(self) -> None:
         """Raise RelayError if a push by this run would continue a loop."""
@@ -80,7 +80,7 @@ class LoopGuard:
     def _list_rounds(self) -> list[_Round]:
         """Return the pushes of the runs that the same actor has started, newest first."""
         rounds = list[_Round]()
-        for key, note in self.peer.replica.coterie.get_notes(self._topic).items():
+        for key, note in self.node.coterie.get_notes(self._topic).items():
             detected_s, _, commit = key.removeprefix(ROUND_PREFIX).partition("/")
             if key.startswith(ROUND_PREFIX) and note.text == self.actor and detected_s.isdecimal():
                 rounds.append(_Round(note.time_ms / 1000, commit, float(detected_s)))
@@ -101,7 +101,7 @@ class LoopGuard:
         }
 
 
-def find_detection_time(peer: Peer, run: Run | None) -> float | None:
+def find_detection_time(node: Node, run: Run | None) -> float | None:
     """Return when a poller found the push that led to a run, or None if no push did. A rerun is a person's decision."""
     while run is not None and run.submission is not None and (key := run.submission.op.trigger_key):
         op = run.submission.op
@@ -109,7 +109,7 @@ def find_detection_time(peer: Peer, run: Run | None) -> float | None:
             break
         if op.event != WORKFLOW_RUN:
             return run.submission.header.time_ms / 1000
-        followed = peer.replica.runs.get(RunId(key.key.partition("/")[2].partition("/")[0]))
+        followed = node.runs.get(RunId(key.key.partition("/")[2].partition("/")[0]))
         header = followed.submission.header if followed and followed.submission else None
         run = followed if header and header.lamport < run.submission.header.lamport else None
     return None

@@ -11,7 +11,7 @@ from coterie.forge.relay.git_protocol import UPDATES_MAX, RefUpdate
 from coterie.forge.relay.loops import LoopGuard
 from coterie.forge.relay.ref_names import BRANCH, TAG
 from coterie.forge.repositories.job_pushes import OUTCOME_S_MAX
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.notes import NoteValue
@@ -30,7 +30,7 @@ class PushRecorder:
     There is a `guard` if a push has started the job's run, and the repository is on a forge.
     """
 
-    peer: Peer
+    node: Node
     repository_id: str
     guard: LoopGuard | None = None
     _written: dict[RefUpdate, tuple[NoteValue | None, NoteValue | None]] = field(
@@ -52,7 +52,7 @@ class PushRecorder:
             del self._written[next(iter(self._written))]
 
     async def _write(self, update: RefUpdate, previous: NoteValue | None) -> None:
-        await record_job_push(self.peer, self.repository_id, update.ref, update.old or NULL_SHA, update.new or NULL_SHA)
+        await record_job_push(self.node, self.repository_id, update.ref, update.old or NULL_SHA, update.new or NULL_SHA)
         self._written[update] = previous, self._read_note(update)
 
     async def keep_renewing(self) -> NoReturn:
@@ -70,7 +70,7 @@ class PushRecorder:
         """Restore the note that `record` replaced, unless another job has recorded the same update since."""
         if self._is_own(update):
             previous, _ = self._written.pop(update)
-            await self.peer.write_notes(self._topic, {_build_key(update): previous.text if previous else ""})
+            await self.node.write_notes(self._topic, {_build_key(update): previous.text if previous else ""})
 
     def _is_own(self, update: RefUpdate) -> bool:
         """Return whether an update's note is still the one that this connection wrote."""
@@ -82,7 +82,7 @@ class PushRecorder:
         return build_topic(self.repository_id, JOB_PUSHES)
 
     def _read_note(self, update: RefUpdate) -> NoteValue | None:
-        return self.peer.replica.coterie.get_notes(self._topic).get(_build_key(update))
+        return self.node.coterie.get_notes(self._topic).get(_build_key(update))
 
 
 def _build_key(update: RefUpdate) -> str:

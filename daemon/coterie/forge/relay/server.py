@@ -30,8 +30,8 @@ from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_actions import ForgeActions, ForgeRun
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.write_budget import WriteBudgets
+from coterie.node.interface import Node
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
 from coterie.runner.service.http import JobConnections
 from coterie.sandbox.untrusted_files import remove_tree
@@ -66,7 +66,7 @@ log = structlog.get_logger(__name__)
 class RelayServer:
     """The relay of this member. `find_access` returns its access to the repository with a given ID."""
 
-    peer: Peer
+    node: Node
     plans: RunPlanCache
     blob_fetcher: BlobFetcher
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
@@ -130,7 +130,7 @@ class RelayServer:
 
     async def _authorize(self, member: PeerId, request: RelayRequest) -> tuple[Grant, PushRecorder]:
         run, task = await self._wait_for_task(member, request)
-        provenance = self.peer.replica.coterie.repositories.get_provenance(run)
+        provenance = self.node.coterie.repositories.get_provenance(run)
         access = await self.find_access(provenance.repository_id) if provenance else None
         if not provenance or not access:
             raise RelayError(NO_ACCESS)
@@ -138,8 +138,8 @@ class RelayServer:
         assert run.submission is not None
         git, origin = submission.git.with_provenance(provenance), get_declared_origin(run.submission.op.facts)
         authority = derive_authority(submission.event, submission.payload, git, declared_origin=origin)
-        pushes = PushRecorder(self.peer, repository.id, self._build_guard(access, run, git.actor))
-        record_edit = partial(record_job_edit, self.peer, repository.id)
+        pushes = PushRecorder(self.node, repository.id, self._build_guard(access, run, git.actor))
+        record_edit = partial(record_job_edit, self.node, repository.id)
         recorders = pushes.record, record_edit, pushes.withdraw, pushes.require_no_loop
         created, connections = self._jobs.get(request.claim) or self._jobs.put(
             request.claim, (CreatedCommits(), JobConnections())
@@ -172,17 +172,17 @@ class RelayServer:
 
     def _build_guard(self, access: RepositoryAccess, run: Run, actor: str) -> LoopGuard | None:
         host, repository = access.host, access.repository
-        if host is None or (detected_s := find_detection_time(self.peer, run)) is None:
+        if host is None or (detected_s := find_detection_time(self.node, run)) is None:
             return None
 
         async def list_runs(commit: str) -> list[ForgeRun] | None:
             async with http_client() as http:
                 return await ForgeActions(GitHubApi(host, access.token, http), repository.full_name).list_runs(commit)
 
-        return LoopGuard(self.peer, repository.id, actor, detected_s, list_runs)
+        return LoopGuard(self.node, repository.id, actor, detected_s, list_runs)
 
     async def _wait_for_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec]:
-        with self.peer.changes.watch() as changes, trio.move_on_after(CLAIM_WAIT_S_MAX):
+        with self.node.changes.watch() as changes, trio.move_on_after(CLAIM_WAIT_S_MAX):
             while not (claimed := self._find_task(member, request)):
                 await changes.wait()
             return claimed
@@ -190,7 +190,7 @@ class RelayServer:
 
     def _find_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec] | None:
         """Return the task whose current attempt `member` holds. Placeholders, as for approvals, run no steps."""
-        runs = self.peer.replica.runs
+        runs = self.node.runs
         run = runs.get(request.run)
         claim = run and runs.find_held_claim(run, request.claim, member)
         return (run, run.specs[claim.op.task]) if run and claim else None

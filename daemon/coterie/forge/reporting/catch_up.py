@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from math import inf
 
 from coterie_protocols.consensus.paxos import is_quorum
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.workflow_starter import SYNC_GRACE_PERIOD_S
 from coterie_protocols.stimuli import Instant
 
@@ -22,7 +22,7 @@ class CatchUpTracker:
     _awake_since: float = inf
     _quorum_since: float = inf
 
-    def update(self, replica: Replica, now: Instant) -> None:
+    def update(self, replica: ReplicaQueries, now: Instant) -> None:
         if (resumed_at := replica.local.get_resume_time(now)) > self.resumed_at:
             self.resumed_at = resumed_at
             self._awake_since = self._quorum_since = inf
@@ -34,7 +34,7 @@ class CatchUpTracker:
         self.is_caught_up = self._quorum_since <= waited_since and (self.is_caught_up or _has_events_of_quorum(replica))
 
 
-def _has_events_of_quorum(replica: Replica) -> bool:
+def _has_events_of_quorum(replica: ReplicaQueries) -> bool:
     voters = replica.finality.voters
     known = [
         voter

@@ -14,7 +14,7 @@ from coterie.cluster.singleton_tasks import find_holder
 from coterie.forge.hosts import Owner
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.sync.added_poller import READY, REPORTERS, elect_leader, read_pollers
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
@@ -72,7 +72,7 @@ class Duty(Protocol):
 class RepositoryDuty:
     """The statuses of an added repository."""
 
-    peer: Peer
+    node: Node
     repository_id: str
 
     @property
@@ -87,34 +87,34 @@ class RepositoryDuty:
         return commit.added_id == self.repository_id
 
     def elect(self, *, is_failing: bool) -> Election:
-        peer, me, members = self.peer, self.peer.replica.me, self.peer.replica.members
-        record = peer.replica.coterie.repositories.get(self.repository_id)
+        node, me, members = self.node, self.node.me, self.node.members
+        record = node.coterie.repositories.get(self.repository_id)
         if record is None or record.state:
             return Election()
-        pollers, notes = read_pollers(peer, record), read_notes(peer, self._topic)
+        pollers, notes = read_pollers(node, record), read_notes(node, self._topic)
         others = {member: notes.get(member, "") for member in sorted(pollers) if member != me}
         rivals = {member: note for member, note in others.items() if members.is_online(member)}
         older = rivals.keys() & members.find_older_than(TRANSITIONS_VERSION)
         failing = {member for member, note in rivals.items() if note.startswith(FAILING)}
-        leader = elect_leader(peer, record, older | failing | ({me} if is_failing else set()))
+        leader = elect_leader(node, record, older | failing | ({me} if is_failing else set()))
         # An older member keeps the task even if it cannot reach the forge, so the task counts only while it can.
         needs_task = any(pollers[member] == READY for member in older)
-        holder = _find_other_holder(peer, self.name) if needs_task else None
+        holder = _find_other_holder(node, self.name) if needs_task else None
         return Election(leader == me, leader is None, needs_task, holder, rivals, bool(others), record)
 
     def read_note(self, key: str) -> str:
-        return read_notes(self.peer, self._topic).get(key, "")
+        return read_notes(self.node, self._topic).get(key, "")
 
     async def write_notes(self, notes: Mapping[str, str]) -> None:
-        if self.peer.replica.coterie.repositories.get(self.repository_id) is not None:
-            await update_notes(self.peer, self._topic, notes)
+        if self.node.coterie.repositories.get(self.repository_id) is not None:
+            await update_notes(self.node, self._topic, notes)
 
 
 @dataclass(slots=True)
 class OwnerDuty:
     """The statuses of an owner's discovered repositories. A member is known to have access once it holds the task."""
 
-    peer: Peer
+    node: Node
     owner: Owner
     _holders: set[PeerId] = field(default_factory=set[PeerId])
 
@@ -127,9 +127,9 @@ class OwnerDuty:
         return not commit.added_id and owner == (self.owner.host.name, self.owner.name.lower())
 
     def elect(self, *, is_failing: bool) -> Election:
-        if (holder := _find_other_holder(self.peer, self.name)) is not None:
+        if (holder := _find_other_holder(self.node, self.name)) is not None:
             self._holders.add(holder)
-        rivals = {member: "" for member in sorted(self._holders) if self.peer.is_alive(member)}
+        rivals = {member: "" for member in sorted(self._holders) if self.node.members.is_alive(member)}
         return Election(not is_failing, is_failing, True, holder, rivals, bool(self._holders))
 
     def read_note(self, key: str) -> str:
@@ -139,6 +139,6 @@ class OwnerDuty:
         pass
 
 
-def _find_other_holder(peer: Peer, name: str) -> PeerId | None:
-    holder = find_holder(name, peer.replica.runs)
-    return holder if holder is not None and holder != peer.replica.me and peer.is_alive(holder) else None
+def _find_other_holder(node: Node, name: str) -> PeerId | None:
+    holder = find_holder(name, node.runs)
+    return holder if holder is not None and holder != node.me and node.members.is_alive(holder) else None

@@ -24,7 +24,7 @@ from coterie.forge.reporting.reports import JobReport, strip_cause
 from coterie.forge.reporting.senders import CommitReport, ReportSender, ShownStatus
 from coterie.forge.reporting.wanted import RunViews, WantedStatuses, compute_wanted, get_ended_ms
 from coterie.forge.responses import ApiError, RateLimited
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie_protocols.clock.ops import RunId
@@ -70,7 +70,7 @@ class Attempt:
 class CommitReporter:
     """This member's reporter for one duty. `get_sender` returns None if this member has no credentials for it."""
 
-    peer: Peer
+    node: Node
     views: RunViews
     duty: Duty
     singleton_tasks: SingletonTasks
@@ -104,7 +104,7 @@ class CommitReporter:
     async def run(self) -> None:
         """Take part in the election, and report whenever it is this member's turn, until cancelled."""
         self.is_active, self._attempt = False, None  # a restart has missed changes, so it counts as a takeover
-        with self.peer.changes.watch() as changes, self._ticks.watch() as work, self._ticks.watch() as turns:
+        with self.node.changes.watch() as changes, self._ticks.watch() as work, self._ticks.watch() as turns:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._reconcile_forever, work)
                 nursery.start_soon(self._hold_task_forever, turns)
@@ -125,15 +125,15 @@ class CommitReporter:
             while True:
                 await changes.wait()
                 changed += (batch := changes.take(len(changes.pending)))
-                if any(map(self.peer.replica.runs.has_ended, filter(self._find_commit, self._get_runs(batch)))):
+                if any(map(self.node.runs.has_ended, filter(self._find_commit, self._get_runs(batch)))):
                     break
         return dict.fromkeys((*changed, *changes.take(len(changes.pending))))
 
     # -- whose turn it is -------------------------------------------------------------------------------------------
 
     def _tick(self, changed: Iterable[RunId | None]) -> None:
-        now, previous, was_active = self.peer.now(), self._election, self.is_active
-        self._catch_up.update(self.peer.replica, now)
+        now, previous, was_active = self.node.now(), self._election, self.is_active
+        self._catch_up.update(self.node, now)
         if self._attempt is not None and now.monotonic - self._attempt.progress_at > STALL_S:
             self._attempt.is_stalled = self._is_failing = True
         election = self._election = self.duty.elect(is_failing=self._is_failing)
@@ -192,9 +192,9 @@ class CommitReporter:
             FAILING if self._is_failing else "",
             f"late-write {self._late_write_ms}" if self._late_write_ms else "",
         )
-        notes: dict[str, str] = {self.peer.replica.me: " ".join(filter(None, words))}
+        notes: dict[str, str] = {self.node.me: " ".join(filter(None, words))}
         if self.is_active and self._is_current and self._reconciler.is_settled:
-            until_ms, is_recorded = self.peer.now().wall_ms - RECENT_MS, bool(self.duty.read_note(REPORTED_UNTIL))
+            until_ms, is_recorded = self.node.now().wall_ms - RECENT_MS, bool(self.duty.read_note(REPORTED_UNTIL))
             expired_ms = until_ms - EXPIRY_INTERVAL_MS if is_recorded else inf
             if any(tracked.ended_ms <= expired_ms for tracked in self._reconciler.commits.values()):
                 notes[REPORTED_UNTIL] = str(until_ms)
@@ -206,27 +206,27 @@ class CommitReporter:
     # -- which commits count ----------------------------------------------------------------------------------------
 
     def _track_runs(self, changed: Iterable[RunId | None], *, is_takeover: bool) -> None:
-        replica, since_ms = self.peer.replica, self._get_since_ms()
+        node, since_ms = self.node, self._get_since_ms()
         # These can change the wanted statuses without a change to any run.
-        inputs = self._election.record, bool(replica.finality.missing_voters), since_ms // EXPIRY_INTERVAL_MS
-        if is_takeover or self._scanned[0] is not replica.runs.epoch or self._scanned[1] != inputs:
-            self._scanned = replica.runs.epoch, inputs
-            self._reconciler.retain(self._track(replica.runs.all, since_ms, is_urgent=False))
+        inputs = self._election.record, bool(node.finality.missing_voters), since_ms // EXPIRY_INTERVAL_MS
+        if is_takeover or self._scanned[0] is not node.runs.epoch or self._scanned[1] != inputs:
+            self._scanned = node.runs.epoch, inputs
+            self._reconciler.retain(self._track(node.runs.all, since_ms, is_urgent=False))
         self._track(self._get_runs(changed), since_ms, is_urgent=True)
 
     def _get_runs(self, changed: Iterable[RunId | None]) -> Iterable[Run]:
-        return filter(None, map(self.peer.replica.runs.get, filter(None, changed)))
+        return filter(None, map(self.node.runs.get, filter(None, changed)))
 
     def _find_commit(self, run: Run) -> Commit | None:
         """Return the commit of a run if this reporter's duty covers it."""
-        replica = self.peer.replica
-        commit = find_commit(run, replica.runs, replica.coterie.repositories)
+        node = self.node
+        commit = find_commit(run, node.runs, node.coterie.repositories)
         return commit if commit is not None and self.duty.covers(commit) else None
 
     def _track(self, runs: Iterable[Run], since_ms: int, *, is_urgent: bool) -> set[Commit]:
-        replica, commits = self.peer.replica, set[Commit]()
+        node, commits = self.node, set[Commit]()
         for run in runs:
-            if run.origin is None or get_ended_ms(run, replica.runs) < since_ms:
+            if run.origin is None or get_ended_ms(run, node.runs) < since_ms:
                 continue
             if (commit := self._find_commit(run)) is not None:
                 self._reconciler.track(commit, run.id, is_urgent=is_urgent)
@@ -235,7 +235,7 @@ class CommitReporter:
 
     def _get_since_ms(self) -> int:
         """Return the Unix time before which ended runs are left alone."""
-        recent_ms, recorded = self.peer.now().wall_ms - RECENT_MS, self.duty.read_note(REPORTED_UNTIL)
+        recent_ms, recorded = self.node.now().wall_ms - RECENT_MS, self.duty.read_note(REPORTED_UNTIL)
         return min(recent_ms, int(recorded)) if recorded.isdecimal() else recent_ms
 
     # -- comparing and writing --------------------------------------------------------------------------------------
@@ -244,7 +244,7 @@ class CommitReporter:
         while True:
             await ticks.wait()
             while self.is_active and (commit := self._reconciler.find_due(trio.current_time())) is not None:
-                wanted, now = compute_wanted(commit, self.peer.replica, self.views), trio.current_time()
+                wanted, now = compute_wanted(commit, self.node, self.views), trio.current_time()
                 if self._reconciler.begin(commit, wanted.fingerprint, wanted.ended_ms, now):
                     tracked = self._reconciler.commits[commit]
                     self._attempt = Attempt(commit, tracked, wanted, self._catch_up.resumed_at, now, now)
@@ -271,8 +271,8 @@ class CommitReporter:
         tracked.shown |= attempt.written
         # If any success counted, members whose tokens can only read would hand over to each other forever.
         self._is_failing = attempt.is_stalled or self._reconciler.has_failures
-        now = self.peer.now()
-        has_paused = self.peer.replica.local.get_resume_time(now) > attempt.resumed_at
+        now = self.node.now()
+        has_paused = self.node.local.get_resume_time(now) > attempt.resumed_at
         if attempt.written and (attempt.is_stalled or has_paused or not self.is_active):
             self._late_write_ms = now.wall_ms
 
@@ -311,7 +311,7 @@ class CommitReporter:
             return steps[run]
 
         wanted, may_write = attempt.wanted, partial(self._may_write, attempt)
-        repositories = self.peer.replica.coterie.repositories
+        repositories = self.node.coterie.repositories
         provenance = next(filter(None, map(repositories.get_provenance, wanted.runs)), None)
         record = repositories.get(provenance.repository_id) if provenance else None
         quotes = self.quotes_output(record.visibility if record else "")
@@ -321,12 +321,12 @@ class CommitReporter:
 
     def _may_write(self, attempt: Attempt, report: JobReport, shown: ShownStatus | None) -> bool:
         """Return whether a status may be written now over the one that the forge showed at the start of the attempt."""
-        replica, now = self.peer.replica, self.peer.now()
-        self._catch_up.update(replica, now)
+        node, now = self.node, self.node.now()
+        self._catch_up.update(node, now)
         attempt.progress_at = now.monotonic
         attempt.is_outdated |= attempt.resumed_at < self._catch_up.resumed_at or (
             now.monotonic - attempt.started_at > STALL_S
-            and compute_wanted(attempt.commit, replica, self.views).fingerprint != attempt.wanted.fingerprint
+            and compute_wanted(attempt.commit, node, self.views).fingerprint != attempt.wanted.fingerprint
         )
         if attempt.is_outdated:
             return False

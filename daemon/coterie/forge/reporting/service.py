@@ -24,7 +24,7 @@ from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.forge.write_budget import WriteBudgets
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.error_boundaries import keep_running
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository
@@ -52,7 +52,7 @@ class CommitReportingService:
     """
 
     settings: ReportingSettings
-    peer: Peer
+    node: Node
     runs: RunViews
     singleton_tasks: SingletonTasks
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
@@ -83,7 +83,7 @@ class CommitReportingService:
         async with trio.open_nursery() as nursery:
             for owner in owners.values():
                 get_sender = partial(accounts.get_sender, owner)
-                nursery.start_soon(self._run_reporter, OwnerDuty(self.peer, owner), get_sender, trio.CancelScope())
+                nursery.start_soon(self._run_reporter, OwnerDuty(self.node, owner), get_sender, trio.CancelScope())
             while True:
                 added = self._list_added()
                 for id_ in scopes.keys() - added:
@@ -91,19 +91,19 @@ class CommitReportingService:
                 for id_ in added - scopes.keys():
                     scopes[id_], get_added_sender = trio.CancelScope(), partial(self._get_added_sender, accounts)
                     nursery.start_soon(
-                        self._run_reporter, RepositoryDuty(self.peer, id_), get_added_sender, scopes[id_]
+                        self._run_reporter, RepositoryDuty(self.node, id_), get_added_sender, scopes[id_]
                     )
-                await publish_report_problems(self.peer, self.problems())
+                await publish_report_problems(self.node, self.problems())
                 await trio.sleep(REPOSITORY_CHECK_S)
 
     def _list_added(self) -> set[str]:
         """Return the IDs of the added repositories on forges to which this member has access."""
         return {
             repository.id
-            for repository in self.peer.replica.coterie.repositories
+            for repository in self.node.coterie.repositories
             if repository.mode == "added"
             and repository.host_type in FORGE_TYPES
-            and self.peer.replica.me in read_pollers(self.peer, repository)
+            and self.node.me in read_pollers(self.node, repository)
         }
 
     async def _get_added_sender(self, accounts: ReportingAccounts, commit: Commit) -> ReportSender | None:
@@ -120,7 +120,7 @@ class CommitReportingService:
         self, duty: Duty, get_sender: Callable[[Commit], Awaitable[ReportSender | None]], scope: trio.CancelScope
     ) -> None:
         reporter = CommitReporter(
-            self.peer,
+            self.node,
             self.runs,
             duty,
             self.singleton_tasks,

@@ -11,8 +11,8 @@ from coterie.forge.check_names import format_check_name
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import STATES, JobReport, build_reports, merge_reports
 from coterie.peer.fork_requests import is_withdrawn
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import OMISSIONS
 from coterie_protocols.scheduling.approval import APPROVAL_JOB, is_fork_request
 from coterie_protocols.scheduling.run import Run
@@ -47,7 +47,7 @@ def get_ended_ms(run: Run, runs: RunQueries) -> float:
     return inf if ended_ms is None else ended_ms
 
 
-def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedStatuses:
+def compute_wanted(commit: Commit, replica: ReplicaQueries, views: RunViews) -> WantedStatuses:
     """Combine all runs of a workflow for a commit, so that the order of reporting does not matter.
 
     Invalidated runs count only if there is no other run, and then only to end the statuses that they left pending.
@@ -74,7 +74,7 @@ def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedS
     return WantedStatuses(valid, merge_reports(by_run), has_duplicate, ended_ms, (fingerprint, has_duplicate))
 
 
-def _describe_trigger(run: Run, replica: Replica) -> Hashable:
+def _describe_trigger(run: Run, replica: ReplicaQueries) -> Hashable:
     """Return what a later run must share with this one to replace its results."""
     original = replica.runs.get_original(run)
     origin, provenance = original.origin, replica.coterie.repositories.get_provenance(original)
@@ -84,7 +84,7 @@ def _describe_trigger(run: Run, replica: Replica) -> Hashable:
     return origin.file, origin.event, origin.ref, number
 
 
-def _build_run_reports(run: Run, commit: Commit, replica: Replica, views: RunViews) -> tuple[JobReport, ...]:
+def _build_run_reports(run: Run, commit: Commit, replica: ReplicaQueries, views: RunViews) -> tuple[JobReport, ...]:
     queries, view = replica.runs, _build_view(run, replica.runs, views)
     provenance, contexts = replica.coterie.repositories.get_provenance(queries.get_original(run)), None
     if provenance is not None and provenance.moved_as:

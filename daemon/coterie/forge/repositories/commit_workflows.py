@@ -29,7 +29,7 @@ from coterie.forge.repositories.payloads import complete_event, describe_sender
 from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_errors import CalledWorkflowUnavailable
 from coterie.source.git.repository_names import build_repository_facts
@@ -77,7 +77,7 @@ log = structlog.get_logger(__name__)
 class RunStarter:
     """The services that turn a commit into runs. Commits are archived in `staging_dir`."""
 
-    peer: Peer
+    node: Node
     registry: WorkflowRegistry
     automatic: AutomaticSubmitter
     blobs: Blobs
@@ -212,27 +212,27 @@ class CommitWorkflows:
 
     def get_next_number(self, request: SubmitRequest) -> int:
         request = replace(request, git=request.git.with_provenance(self.repository.build_provenance()))
-        return get_next_run_number(request, self.starter.peer.replica)
+        return get_next_run_number(request, self.starter.node)
 
     async def _plan(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent, tree: str = "") -> Submit:
         trigger_key = self._build_trigger_key(request.file, event)
         mode, provenance = self.subscription.get_mode(request.file), self.build_provenance(event)
         moved_as = read_workflow_name(request.text) if mode == "moved" else ""
-        if self.repository.reuse_results and self.starter.peer.replica.members.find_older_than(REUSE_VERSION):
+        if self.repository.reuse_results and self.starter.node.members.find_older_than(REUSE_VERSION):
             tree = ""  # with it, an older member would reuse jobs under its own, weaker rules
         provenance = replace(provenance, moved_as=moved_as, is_shadow=mode == "shadow", tree=tree)
         submitter = self.starter.registry.submitter
         op = await submitter.build_op(request, source, trigger_key, provenance, self.subscription.find_shared)
         require_recordable(op)
-        return prefer_providers(op, self.starter.peer.replica) if self.repository.reuse_results else op
+        return prefer_providers(op, self.starter.node) if self.repository.reuse_results else op
 
     def _has_run(self, path: str, event: RepositoryEvent) -> bool:
         """Return whether a poller that records no transitions has started a workflow for this event."""
-        replica = self.starter.peer.replica
-        run = replica.runs.find_by_trigger(self._build_trigger_key(path, event))
+        node = self.starter.node
+        run = node.runs.find_by_trigger(self._build_trigger_key(path, event))
         if run is None or run.submission is None or run.submission.op.forge_order is not None:
             return False
-        return replica.coterie.repositories.is_submitted_by_poller(run)
+        return node.coterie.repositories.is_submitted_by_poller(run)
 
     def _build_trigger_key(self, path: str, event: RepositoryEvent) -> TriggerKey:
         """Return the key that makes an event run once even without transitions.
@@ -242,10 +242,10 @@ class CommitWorkflows:
         lag behind the others, so only its own runs count there.
         """
         key = TriggerKey(self.qualify_name(path), f"{event.name}/{shorten_name(event.subject, SUBJECT_CHARS_MAX)}")
-        replica = self.starter.peer.replica
-        run = replica.runs.find_by_trigger(key)
+        node = self.starter.node
+        run = node.runs.find_by_trigger(key)
         header = run.submission.header if run and run.submission else None
-        if header is None or (not self.repository.is_shared and header.author != replica.me):
+        if header is None or (not self.repository.is_shared and header.author != node.me):
             return key
         return replace(key, key=f"{key.key}/{self.synced}") if header.lamport <= self.synced else key
 
@@ -267,7 +267,7 @@ class CommitWorkflows:
 
     async def adds_automatic_trigger(self, commit: str) -> bool:
         """Return whether a commit has an unregistered schedule or `workflow_run` trigger. May raise UserError."""
-        registrations = self.starter.peer.replica.coterie.registrations
+        registrations = self.starter.node.coterie.registrations
         for path, text in (await self.read_files(commit)).items():
             triggers = _parse(path, text) if self.is_enabled(path, text) else ()
             existing = registrations.get(self.qualify_name(path))
@@ -346,7 +346,7 @@ class CommitWorkflows:
         text = (await self.read_files(commit))[path]
         if not isinstance(_parse(path, text), UserError):
             return text
-        if self.qualify_name(path) not in self.starter.peer.replica.coterie.registrations:
+        if self.qualify_name(path) not in self.starter.node.coterie.registrations:
             return None
         history = ("rev-list", "--first-parent", f"--max-count={VERSIONS_MAX}", commit, "--", f":(literal){path}")
         for earlier in (await self.git.run_git(*history)).split():

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.repositories.pushes import Refs
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.clock.ops import NOTES_MAX, Note, Submit
 from coterie_protocols.clock.transitions import (
     CURSORS_MAX,
@@ -85,7 +85,7 @@ class SharedCursors:
     older release, and are all there is while such a member exists.
     """
 
-    peer: Peer
+    node: Node
     topic: str
 
     def read(self) -> Mapping[str, str]:
@@ -93,14 +93,14 @@ class SharedCursors:
 
     def read_ref(self, ref: str) -> str:
         """Return the cursor of one ref, without reading the others."""
-        if head := self.peer.replica.transitions.get_current_head(self.topic, ref):
+        if head := self.node.transitions.get_current_head(self.topic, ref):
             return head.cursors.get(ref, "")
-        note = self.peer.replica.coterie.get_notes(self.topic).get(ref)
+        note = self.node.coterie.get_notes(self.topic).get(ref)
         return note.text if note else ""
 
     def take_snapshot(self) -> CursorSnapshot:
-        transitions = self.peer.replica.transitions
-        notes = CursorSnapshot(read_notes(self.peer, self.topic), transitions.get_heads(self.topic))
+        transitions = self.node.transitions
+        notes = CursorSnapshot(read_notes(self.node, self.topic), transitions.get_heads(self.topic))
         heads = {subject: head for subject in notes.heads or () if (head := notes.get_current_head(subject))}
         values = {key: value for key, value in notes.values.items() if get_subject(key) not in heads}
         values |= {key: value for head in heads.values() for key, value in head.cursors.items() if key != SYNCED_KEY}
@@ -110,11 +110,11 @@ class SharedCursors:
         snapshot = self.take_snapshot()
         if snapshot.heads is None:
             # The notes take precedence over all transitions once SYNCED_KEY changes, so they have to be complete.
-            stale = dict.fromkeys(read_notes(self.peer, self.topic), "")
-            heads = self.peer.replica.transitions.get_heads(self.topic)
+            stale = dict.fromkeys(read_notes(self.node, self.topic), "")
+            heads = self.node.transitions.get_heads(self.topic)
             is_chained = any(map(replace(snapshot, heads=heads).get_current_head, heads))
-            synced = {SYNCED_KEY: str(self.peer.replica.log.lamport)} if is_chained else {}
-            await update_notes(self.peer, self.topic, {**stale, **snapshot.values, **changes, **synced})
+            synced = {SYNCED_KEY: str(self.node.log.lamport)} if is_chained else {}
+            await update_notes(self.node, self.topic, {**stale, **snapshot.values, **changes, **synced})
             return
         old = group_by_subject(snapshot.values)
         new = {subject: {**old.get(subject, {}), **state} for subject, state in group_by_subject(changes).items()}
@@ -128,21 +128,21 @@ class SharedCursors:
 
         Raise OutdatedTransition if one of these heads has changed.
         """
-        peer, notes = self.peer, group_by_subject(read_notes(self.peer, self.topic))
+        node, notes = self.node, group_by_subject(read_notes(self.node, self.topic))
         marker, heads = {SYNCED_KEY: str(snapshot.synced)}, snapshot.heads or {}
         transitions = [
-            build_transition(self.topic, key, heads.get(key), {**state, **marker}, peer.replica.me, peer.now().wall_ms)
+            build_transition(self.topic, key, heads.get(key), {**state, **marker}, node.me, node.now().wall_ms)
             for key, state in states.items()
         ]
         for batch in _split(transitions):
             entries = {key: "" for item in batch for key in notes.get(item.subject, ())}
             entries |= {key: value for item in batch for key, value in states[item.subject].items()}
-            await peer.observe(batch, [op for item in batch for op in build_runs(item)], Note(self.topic, entries))
+            await node.observe(batch, [op for item in batch for op in build_runs(item)], Note(self.topic, entries))
 
     async def reset(self) -> None:
         """Delete all cursors, and end the effect of the transitions so far. Raise UserError on failure."""
-        notes = dict.fromkeys(read_notes(self.peer, self.topic), "")
-        await update_notes(self.peer, self.topic, notes | {SYNCED_KEY: str(self.peer.replica.log.lamport)})
+        notes = dict.fromkeys(read_notes(self.node, self.topic), "")
+        await update_notes(self.node, self.topic, notes | {SYNCED_KEY: str(self.node.log.lamport)})
 
 
 def _split(transitions: Iterable[Transition]) -> Iterator[list[Transition]]:

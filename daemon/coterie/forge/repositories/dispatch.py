@@ -70,25 +70,25 @@ class Dispatcher:
     async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
         """Run a workflow at the current head of a ref. Raise UserError on failure."""
         request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), _generate_nonce()
-        peer = self.sync.starter.peer
+        node = self.sync.starter.node
         try:
             if (subscription := await self.subscribe(repository_id)) is not None:
-                return await self._start(subscription, request, nonce, peer.replica.me)
+                return await self._start(subscription, request, nonce, node.me)
         except (ApiError, GitReadError) as error:
             if self.is_leader(repository_id):
                 raise
             log.info("asking the poller to dispatch a workflow", workflow=path, reason=error.message)
-        key = f"{repository_id}/{nonce}/{peer.replica.me}"
+        key = f"{repository_id}/{nonce}/{node.me}"
         blob = self.sync.starter.blobs.put(request.model_dump_json().encode())
         answer = ""
-        with peer.changes.watch() as changes:
-            await peer.write_notes(DISPATCH_TOPIC, {key: f"{_REQUEST}{blob}"})
+        with node.changes.watch() as changes:
+            await node.write_notes(DISPATCH_TOPIC, {key: f"{_REQUEST}{blob}"})
             with trio.move_on_after(ANSWER_S_MAX):
                 while not answer or answer.startswith(_REQUEST):
                     await changes.wait()
-                    note = peer.replica.coterie.get_notes(DISPATCH_TOPIC).get(key)
+                    note = node.coterie.get_notes(DISPATCH_TOPIC).get(key)
                     answer = note.text if note else ""
-        await peer.write_notes(DISPATCH_TOPIC, {key: ""})
+        await node.write_notes(DISPATCH_TOPIC, {key: ""})
         if answer.startswith(_RUN):
             return RunId(answer.removeprefix(_RUN))
         if answer.startswith(_ERROR):
@@ -106,12 +106,12 @@ class Dispatcher:
 
     async def run(self) -> None:
         """Answer the requests for the repositories that this machine polls, until cancelled."""
-        peer = self.sync.starter.peer
-        with peer.changes.watch() as changes:
+        node = self.sync.starter.node
+        with node.changes.watch() as changes:
             async for change in changes:
-                notes = peer.replica.coterie.get_notes(DISPATCH_TOPIC) if change is None else {}
+                notes = node.coterie.get_notes(DISPATCH_TOPIC) if change is None else {}
                 for key, note in notes.items():
-                    is_open = note.text.startswith(_REQUEST) and peer.now().wall_ms - note.time_ms < REQUEST_AGE_MS_MAX
+                    is_open = note.text.startswith(_REQUEST) and node.now().wall_ms - note.time_ms < REQUEST_AGE_MS_MAX
                     if is_open and self.is_leader(key.partition("/")[0]):
                         await self._answer(key, note.text.removeprefix(_REQUEST))
 
@@ -125,7 +125,7 @@ class Dispatcher:
         except UserError as error:
             answer = _ERROR + format_with_hint(error)
         try:
-            await update_notes(self.sync.starter.peer, DISPATCH_TOPIC, {key: answer})
+            await update_notes(self.sync.starter.node, DISPATCH_TOPIC, {key: answer})
         except UserError as error:
             log.warning("cannot answer a dispatch request", request=key, reason=error.message)
 

@@ -24,7 +24,7 @@ from coterie_protocols.workflow.trigger_filters import get_string_at
 
 def find_request(workflows: CommitWorkflows, number: int, head: str) -> Run | None:
     """Return the run that requests approval for a head commit, unless it was withdrawn."""
-    runs = workflows.starter.peer.replica.runs
+    runs = workflows.starter.node.runs
     return runs.find_by_trigger(find_request_key(runs, workflows.repository.id, number, head))
 
 
@@ -35,30 +35,30 @@ async def request_approval(
 
     There is no request if this poll may be outdated. The next poll then asks.
     """
-    replica, head = workflows.starter.peer.replica, get_string_at(event.payload, "pull_request", "head", "sha")
+    node, head = workflows.starter.node, get_string_at(event.payload, "pull_request", "head", "sha")
     if find_request(workflows, event.pull_request, head) is None:
         subject = f"approval/{event.pull_request}"
-        if withdrawn := list_withdrawn(replica.runs, workflows.repository.id, event.pull_request, head):
+        if withdrawn := list_withdrawn(node.runs, workflows.repository.id, event.pull_request, head):
             recorder.note_withdrawal(subject, withdrawn[-1].id)
         if not recorder.may_record(subject, {}):
             return "pending", None
         if not await recorder.record(subject, {}, [await _build_request(workflows, event, head)]):
             return "pending", None
     run = find_request(workflows, event.pull_request, head)
-    provenance = run and replica.coterie.repositories.get_provenance(run)
+    provenance = run and node.coterie.repositories.get_provenance(run)
     if run is None or not provenance or not provenance.is_fetched:  # its submitter chose the approvers
         raise NotAllowed(
             f"the approval of pull request #{event.pull_request} was not requested by an authorized poller",
             "push a new commit to the pull request",
         )
-    return get_decision_to_act_on(run, replica), run
+    return get_decision_to_act_on(run, node), run
 
 
 async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, head: str) -> Submit:
-    peer, number = workflows.starter.peer, event.pull_request
-    members = peer.replica.members
+    node, number = workflows.starter.node, event.pull_request
+    members = node.members
     admins = [member for member in members.find_with_role("admin") if members.may(member, "work")]
-    gate = Gate((FORK_GATE,), tuple(dict.fromkeys((peer.replica.me, *admins)))[:APPROVERS_MAX])
+    gate = Gate((FORK_GATE,), tuple(dict.fromkeys((node.me, *admins)))[:APPROVERS_MAX])
     # The run has no source tree and executes only a generated step, so it is trusted and needs no strict sandbox.
     # Its payload omits the head's repository, branch and author, which would mark it as untrusted.
     details: dict[str, Json] = {key: get_string_at(event.payload, "pull_request", key) for key in ("title", "html_url")}
@@ -69,7 +69,7 @@ async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, hea
     text = build_approval_workflow(workflows.repository.id, number, head)
     request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: text}, event)
     request = replace(request, payload={"repository": request.payload["repository"], **payload})
-    trigger_key = find_request_key(peer.replica.runs, workflows.repository.id, number, head)
+    trigger_key = find_request_key(node.runs, workflows.repository.id, number, head)
     op = await workflows.starter.registry.submitter.build_op(
         request, None, trigger_key, workflows.build_provenance(event)
     )

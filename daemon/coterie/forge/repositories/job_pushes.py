@@ -19,7 +19,7 @@ from coterie.cluster.repository_records import (
     read_notes,
     update_notes,
 )
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.notes import NoteValue
@@ -44,9 +44,9 @@ class OpenRecords:
 
     _seen_at: dict[tuple[str, NoteValue], float] = field(default_factory=dict[tuple[str, NoteValue], float])
 
-    def list_overdue(self, peer: Peer, repository_id: str) -> dict[str, NoteValue]:
+    def list_overdue(self, node: Node, repository_id: str) -> dict[str, NoteValue]:
         """Return the notes whose change, and the forge's reactions to it, a poll that begins now must find."""
-        notes, now = peer.replica.coterie.get_notes(build_topic(repository_id, JOB_PUSHES)), trio.current_time()
+        notes, now = node.coterie.get_notes(build_topic(repository_id, JOB_PUSHES)), trio.current_time()
         self._seen_at = {item: self._seen_at.get(item, now) for item in notes.items() if _is_open(*item)}
         return {key: note for (key, note), seen_at in self._seen_at.items() if seen_at + OUTCOME_S_MAX <= now}
 
@@ -68,7 +68,7 @@ class JobPushes:
     `overdue` are the notes that `OpenRecords` listed before the sync read the forge.
     """
 
-    peer: Peer
+    node: Node
     repository_id: str
     overdue: dict[str, NoteValue] = field(default_factory=dict[str, NoteValue])
     _handled: dict[str, str] = field(default_factory=dict[str, str])
@@ -78,7 +78,7 @@ class JobPushes:
     _pending_at_start: set[str] = field(init=False)
 
     def __post_init__(self) -> None:
-        self._notes_at_start = read_notes(self.peer, self._topic)
+        self._notes_at_start = read_notes(self.node, self._topic)
         self._pending_at_start = set(filter(self._is_pending, self._notes_at_start))
 
     @property
@@ -95,7 +95,7 @@ class JobPushes:
         There is one note per commit, so a job that returns a ref to a commit erases where the ref came from. The whole
         move then counts as the job's.
         """
-        notes, prefix = dict(self.peer.replica.coterie.get_notes(self._topic)), build_job_push_key(ref, "")
+        notes, prefix = dict(self.node.coterie.get_notes(self._topic)), build_job_push_key(ref, "")
         if any(key.startswith(EDIT_PREFIX + prefix) and self._is_pending(key) for key in notes):
             raise TryLater(f"a job is committing to {ref}")
         announced = self._list_announced_commits(ref)
@@ -127,7 +127,7 @@ class JobPushes:
 
     def list_moves(self, ref: str) -> list[tuple[str, str]]:
         """Return the old and the new commit of each recorded push to `ref`, including those that were handled."""
-        notes, prefix = self.peer.replica.coterie.get_notes(self._topic), build_job_push_key(ref, "")
+        notes, prefix = self.node.coterie.get_notes(self._topic), build_job_push_key(ref, "")
         keys = (key for key in notes if key.startswith(prefix))
         return [(notes[key].text.removeprefix(_HANDLED), key.removeprefix(prefix)) for key in keys]
 
@@ -140,9 +140,9 @@ class JobPushes:
 
     def has_just_pushed(self, ref: str, commit: str) -> bool:
         """Return whether a job has moved `ref` to `commit`, and the forge may still be reacting to that."""
-        note = self.peer.replica.coterie.get_notes(self._topic).get(build_job_push_key(ref, commit))
+        note = self.node.coterie.get_notes(self._topic).get(build_job_push_key(ref, commit))
         return note is not None and (
-            not note.text.startswith(_HANDLED) or self.peer.now().wall_ms - note.time_ms < 1000 * OUTCOME_S_MAX
+            not note.text.startswith(_HANDLED) or self.node.now().wall_ms - note.time_ms < 1000 * OUTCOME_S_MAX
         )
 
     def has_deleted(self, ref: str) -> bool:
@@ -151,21 +151,21 @@ class JobPushes:
 
     def _list_announced_commits(self, ref: str) -> dict[str, str]:
         """Return the parents of the jobs' commits to `ref` whose outcome is unknown, by note key and oldest first."""
-        notes, prefix = self.peer.replica.coterie.get_notes(self._topic), EDIT_PREFIX + build_commit_edit_key(ref, "")
+        notes, prefix = self.node.coterie.get_notes(self._topic), EDIT_PREFIX + build_commit_edit_key(ref, "")
         keys = sorted((key for key in notes if key.startswith(prefix)), key=lambda key: notes[key].time_ms)
         return {key: notes[key].text for key in keys}
 
     def take_unrecorded_release(self, tag: str) -> bool:
         """Return whether a job announced a change to a tag's release whose outcome is unknown. That counts once."""
         prefix = EDIT_PREFIX + build_release_edit_key(tag, "")
-        keys = [key for key in self.peer.replica.coterie.get_notes(self._topic) if key.startswith(prefix)]
+        keys = [key for key in self.node.coterie.get_notes(self._topic) if key.startswith(prefix)]
         self._handled |= dict.fromkeys(keys, "")
         return bool(keys)
 
     def may_have_published(self, release_id: int, tag: str) -> bool:
         """Return whether jobs have written a release and have also pushed its tag lately, which publishes a draft."""
         prefix = EDIT_PREFIX + build_tag_push_key(tag, "")
-        is_pushed = any(key.startswith(prefix) for key in self.peer.replica.coterie.get_notes(self._topic))
+        is_pushed = any(key.startswith(prefix) for key in self.node.coterie.get_notes(self._topic))
         return is_pushed and any(new.startswith(f"{release_id}-") for _, new in self.list_moves(RELEASES))
 
     def find_edits(self, number: int) -> set[str]:
@@ -174,7 +174,7 @@ class JobPushes:
         Raise TryLater if an edit overlaps with this sync, which then may or may not have seen its changes.
         """
         fingerprints: set[str] = set()
-        for key, note in self.peer.replica.coterie.get_notes(self._topic).items():
+        for key, note in self.node.coterie.get_notes(self._topic).items():
             if key.startswith(f"{EDIT_PREFIX}{number}/"):
                 if key in self._pending_at_start or self._notes_at_start.get(key) != note.text:
                     raise TryLater(f"a job is editing pull request #{number}")
@@ -187,8 +187,8 @@ class JobPushes:
         return any(self._notes_at_start[key] == EDIT_PENDING and key not in self._pending_at_start for key in keys)
 
     def _is_pending(self, key: str) -> bool:
-        note = self.peer.replica.coterie.get_notes(self._topic)[key]
-        return note.text == EDIT_PENDING and self.peer.now().wall_ms - note.time_ms < EDIT_MS_MAX
+        note = self.node.coterie.get_notes(self._topic)[key]
+        return note.text == EDIT_PENDING and self.node.now().wall_ms - note.time_ms < EDIT_MS_MAX
 
     def discard_edits(self, number: int) -> None:
         """Forget the edits that this sync has seen, so that a person who repeats one does start workflows."""
@@ -202,9 +202,9 @@ class JobPushes:
         Old notes are pruned only if the sync `is_complete`, because a change that it left behind still needs its note.
         If it also `has_read_all` pull requests and releases, the overdue notes that it has not used describe nothing.
         """
-        notes, now_ms = self.peer.replica.coterie.get_notes(self._topic), self.peer.now().wall_ms
+        notes, now_ms = self.node.coterie.get_notes(self._topic), self.node.now().wall_ms
         replaced = {key for key, note in self._followed.items() if notes.get(key) != note}
         handled = {key: text for key, text in self._handled.items() if key not in replaced}
         expired = {key: "" for key, note in notes.items() if is_complete and now_ms - note.time_ms > RETENTION_MS}
         unused = {key: "" for key, note in self.overdue.items() if notes.get(key) == note}
-        await update_notes(self.peer, self._topic, (unused if is_complete and has_read_all else {}) | handled | expired)
+        await update_notes(self.node, self._topic, (unused if is_complete and has_read_all else {}) | handled | expired)

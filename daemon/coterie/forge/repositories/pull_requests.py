@@ -156,7 +156,7 @@ class PullRequestSync:
             if decision == "pending" and request is not None:
                 self.progress.approvals.add(request.id)
                 what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
-                if not self.workflows.starter.peer.replica.runs.has_ended(request):
+                if not self.workflows.starter.node.runs.has_ended(request):
                     self.progress.notices[f"pull/{number}"] = (
                         f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
                     )
@@ -183,13 +183,13 @@ class PullRequestSync:
 
     def _is_waiting(self, number: int, head: str) -> bool:
         request = find_request(self.workflows, number, head)
-        return request is not None and not self.workflows.starter.peer.replica.runs.has_ended(request)
+        return request is not None and not self.workflows.starter.node.runs.has_ended(request)
 
     async def _withdraw_request(self, number: int, head: str) -> None:
-        peer, request = self.workflows.starter.peer, find_request(self.workflows, number, head)
+        node, request = self.workflows.starter.node, find_request(self.workflows, number, head)
         is_waiting = self._is_waiting(number, head)
-        if is_waiting and request and request.origin and peer.replica.local.may_change((request.origin.submitter,)):
-            await peer.cancel(request.id, PULL_REQUEST_CLOSED)
+        if is_waiting and request and request.origin and node.local.may_change((request.origin.submitter,)):
+            await node.cancel(request.id, PULL_REQUEST_CLOSED)
 
 
 def _to_cursors(subject: str, state: State) -> State:

@@ -94,7 +94,7 @@ class ChangeRecorder:
     def begin_first_read(self, subject: str) -> float:
         """Return the Unix time of the earliest failed attempt to read a subject without cursors, or infinity."""
         earliest_ms = self._memory.first_read_ms.get(subject, inf)
-        self._memory.first_read_ms.setdefault(subject, self._submitter.peer.now().wall_ms)
+        self._memory.first_read_ms.setdefault(subject, self._submitter.node.now().wall_ms)
         return earliest_ms
 
     def confirm_absence(self, key: str) -> bool:
@@ -141,7 +141,7 @@ class ChangeRecorder:
     def _is_unprecedented(self, subject: str, state: State) -> bool:
         if self._shared is None or not state:
             return False
-        history = self._submitter.peer.replica.transitions.iterate_history(self._shared.topic, subject)
+        history = self._submitter.node.transitions.iterate_history(self._shared.topic, subject)
         return not any(state.items() <= item.cursors.items() for item in islice(history, RECENT_STATES_MAX))
 
     def prioritize(self, changes: Mapping[str, State]) -> Iterator[str]:
@@ -192,7 +192,7 @@ class ChangeRecorder:
         order = ForgeOrder(transition.ref.chain, transition.position, (transition.ref,))
 
         def make_unique(key: TriggerKey | None) -> TriggerKey | None:
-            is_taken = key is not None and self._submitter.peer.replica.runs.find_by_trigger(key) is not None
+            is_taken = key is not None and self._submitter.node.runs.find_by_trigger(key) is not None
             return replace(key, key=f"{key.key}/{transition.position}") if key and is_taken else key
 
         return [replace(op, forge_order=order, trigger_key=make_unique(op.trigger_key)) for op in runs]
@@ -215,7 +215,7 @@ class ChangeRecorder:
             elif staged:
                 changes = {key: "" for subject in staged for key in self._states.get(subject, ())}
                 changes |= {key: value for state in staged.values() for key, value in state.items()}
-                synced = {} if has_errors else {SYNCED_KEY: str(self._submitter.peer.replica.log.lamport)}
+                synced = {} if has_errors else {SYNCED_KEY: str(self._submitter.node.log.lamport)}
                 await self._store.update(changes | synced)
         except OutdatedTransition:
             self.repeat_at, self.is_outdated = -inf, True

@@ -37,7 +37,7 @@ from coterie.peer.fork_requests import get_decision_to_act_on
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotAllowed, UserError
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 
 CONCURRENT_SYNCS_MAX: Final = 4
@@ -107,8 +107,8 @@ class RepositorySync:
     _turn_began_at: float = -inf
 
     @property
-    def replica(self) -> Replica:
-        return self.starter.peer.replica
+    def replica(self) -> ReplicaQueries:
+        return self.starter.node
 
     def is_current(self, subscription: Subscription, version: str) -> bool:
         """Return whether a sync at the forge's `version` would do nothing.
@@ -120,7 +120,7 @@ class RepositorySync:
             return False
         if state.settled != subscription.cursors.take_snapshot():
             return False
-        if state.open_records.list_overdue(self.starter.peer, subscription.repository.id):
+        if state.open_records.list_overdue(self.starter.node, subscription.repository.id):
             return False
         state.subscription, state.at_ms = self.track_renames(subscription), unix_ms()
         return not self.has_decision(state) and self._is_registered(state)
@@ -233,7 +233,7 @@ class RepositorySync:
         if is_leader:
             owner = (await subscription.describe()).get("owner")
             await self.record(replace(repository, owner=f"{owner['login']} {owner['id']}") if owner else repository)
-        overdue = state.open_records.list_overdue(self.starter.peer, repository.id)
+        overdue = state.open_records.list_overdue(self.starter.node, repository.id)
         try:
             state.fetch_error = None
             git = await subscription.fetch(())
@@ -249,7 +249,7 @@ class RepositorySync:
             return  # otherwise every ref would count as a new push when it returns
         workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced, state.outages)
         job_pushes, logins = (
-            JobPushes(self.starter.peer, repository.id, overdue),
+            JobPushes(self.starter.node, repository.id, overdue),
             {key: item.login for key, item in pushers.items()},
         )
         ids = {item.login: item.user_id for item in pushers.values()}
@@ -323,7 +323,7 @@ class RepositorySync:
             errors = registration_errors | errors
         if head and self._may_publish:
             repository, files = subscription.repository, await workflows.read_files(head)
-            await record_deleted_workflows(self.starter.peer, repository, build_name_prefix(repository), files)
+            await record_deleted_workflows(self.starter.node, repository, build_name_prefix(repository), files)
         state.workflow_problems = {**errors, UNSERVED_KEY: " ".join(sorted(unserved))}
         state.registered_from = source
 
@@ -345,7 +345,7 @@ class RepositorySync:
         if recorded is not None and build_name_prefix(recorded) != build_name_prefix(repository):
             await self.unregister(recorded)
         if recorded != repository and self._may_publish:
-            await save_repository(self.starter.peer, repository)
+            await save_repository(self.starter.node, repository)
 
     async def unregister(self, repository: Repository) -> None:
         """Unregister all workflows of a repository. Raise UserError on failure."""
@@ -359,12 +359,12 @@ class RepositorySync:
 
     async def publish_problems(self, repository: Repository, problems: Mapping[str, str]) -> None:
         """Replace the problems that all members list for a repository."""
-        peer, topic = self.starter.peer, build_topic(repository.id, PROBLEMS)
-        if not self._may_publish or peer.replica.coterie.repositories.get(repository.id) is None:
+        node, topic = self.starter.node, build_topic(repository.id, PROBLEMS)
+        if not self._may_publish or node.coterie.repositories.get(repository.id) is None:
             return
         notes = {key[:NOTE_CHARS_MAX]: text for key, text in problems.items()}
         try:
-            await update_notes(peer, topic, dict.fromkeys(read_notes(peer, topic), "") | notes)
+            await update_notes(node, topic, dict.fromkeys(read_notes(node, topic), "") | notes)
         except UserError as error:  # the next poll tries again
             log.warning("cannot publish repository problems", repository=repository.name, reason=error.message)
 
@@ -378,4 +378,4 @@ class RepositorySync:
             await self.unregister(repository)
             if self._may_publish:
                 topics = (PROBLEMS, REPORT_PROBLEMS, DELETED_WORKFLOWS, *subjects)
-                await delete_repository(self.starter.peer, repository.id, topics)
+                await delete_repository(self.starter.node, repository.id, topics)

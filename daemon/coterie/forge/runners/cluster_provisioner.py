@@ -8,7 +8,7 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie.forge.runners.fleet import ACTIVE_PHASES, Phase, RunnerCapacity
 from coterie.forge.runners.ports import RunnerLaunch
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.runner.job_helpers.runner_program import format_runner_label
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId, TriggerKey
@@ -44,9 +44,9 @@ class ClusterProvisioner:
     """
 
     def __init__(
-        self, peer: Peer, submitter: Submitter, name_prefix: str, kind: str, wall_ms: Callable[[], int] = unix_ms
+        self, node: Node, submitter: Submitter, name_prefix: str, kind: str, wall_ms: Callable[[], int] = unix_ms
     ) -> None:
-        self._peer = peer
+        self._node = node
         self._submitter = submitter
         self._name_prefix = name_prefix
         self._label = format_runner_label(kind)
@@ -59,27 +59,25 @@ class ClusterProvisioner:
 
         The result includes the number of other jobs that compete for those slots.
         """
-        replica = self._peer.replica
-        hosts = [peer for peer in replica.members if self._can_host_runner(peer)]
-        return RunnerCapacity(sum(map(replica.capacity.get_slots, hosts)), self._count_other_jobs(hosts))
+        node = self._node
+        hosts = [peer for peer in node.members if self._can_host_runner(peer)]
+        return RunnerCapacity(sum(map(node.capacity.get_slots, hosts)), self._count_other_jobs(hosts))
 
     def _can_host_runner(self, peer: PeerId) -> bool:
         """Return whether a member is online, has the runner program and is allowed by its policy to run it."""
-        replica = self._peer.replica
-        if not replica.members.is_online(peer) or not replica.members.may(peer, "work"):
+        node = self._node
+        if not node.members.is_online(peer) or not node.members.may(peer, "work"):
             return False
-        facts = TaskFacts((replica.me,), DISPATCH, frozenset({self._label}), actions=(ACTION,))
-        return self._label in replica.capacity.get_labels(peer) and not replica.capacity.get_policy_rejection(
-            peer, facts
-        )
+        facts = TaskFacts((node.me,), DISPATCH, frozenset({self._label}), actions=(ACTION,))
+        return self._label in node.capacity.get_labels(peer) and not node.capacity.get_policy_rejection(peer, facts)
 
     def _count_other_jobs(self, hosts: list[PeerId]) -> int:
         """Count the jobs, excluding this queue's runners, that are waiting for or running on these members."""
-        return sum(self._is_other_job(run) for run, _ in self._peer.replica.capacity.get_demand(hosts))
+        return sum(self._is_other_job(run) for run, _ in self._node.capacity.get_demand(hosts))
 
     def _is_other_job(self, id_: RunId) -> bool:
         """Return whether a run is a workflow run that takes a slot and is not a runner of this queue."""
-        run = self._peer.replica.runs.get(id_)
+        run = self._node.runs.get(id_)
         return run is not None and not is_for_workers(run) and not self._is_runner_run(run)
 
     def _is_runner_run(self, run: Run) -> bool:
@@ -90,7 +88,7 @@ class ClusterProvisioner:
         """Yield the runner runs that are recent enough to be still in progress."""
         week = self._get_week()
         for recent_week in (week - 1, week):
-            yield from self._peer.replica.runs.find_by_workflow(f"{self._name_prefix}{recent_week}")
+            yield from self._node.runs.find_by_workflow(f"{self._name_prefix}{recent_week}")
 
     def _get_week(self) -> int:
         return self._wall_ms() // WEEK_MS
@@ -104,7 +102,7 @@ class ClusterProvisioner:
     def _read_phase(self, run: Run) -> tuple[str, Phase]:
         trigger_key = _get_trigger_key(run)
         assert trigger_key is not None, "the run was looked up by its trigger key"
-        name_and_phase = trigger_key.key, PHASES[self._peer.replica.runs.get_status(run)]
+        name_and_phase = trigger_key.key, PHASES[self._node.runs.get_status(run)]
         if name_and_phase[1] not in ACTIVE_PHASES:
             self._finished[run.id] = name_and_phase
         return name_and_phase
@@ -112,9 +110,7 @@ class ClusterProvisioner:
     def find_stranded(self) -> Sequence[str]:
         """Return the runners submitted by members that are now offline. The plans of such runs may be unavailable."""
         live = [run for run in self._iter_recent_runs() if run.id not in self._finished]
-        orphaned = [
-            run for run in live if run.origin and not self._peer.replica.members.is_online(run.origin.submitter)
-        ]
+        orphaned = [run for run in live if run.origin and not self._node.members.is_online(run.origin.submitter)]
         return [name for name, phase in map(self._read_phase, orphaned) if phase in ACTIVE_PHASES]
 
     async def start(self, name: str, start: RunnerLaunch) -> None:
@@ -129,7 +125,7 @@ class ClusterProvisioner:
             priority=PRIORITY,
         )
         trigger_key = TriggerKey(f"{self._name_prefix}{self._get_week()}", name)
-        await self._peer.submit(await self._submitter.build_op(request, None, trigger_key))
+        await self._node.submit(await self._submitter.build_op(request, None, trigger_key))
 
     async def stop(self, name: str, reason: str) -> None:
         """Cancel the runner's run. Raise UserError on failure."""
@@ -138,15 +134,15 @@ class ClusterProvisioner:
         if run is None or self._read_phase(run)[1] not in ACTIVE_PHASES:
             return
         try:
-            await self._peer.cancel(run.id, reason)
+            await self._node.cancel(run.id, reason)
         except NotAllowed:  # another member owns the run; its runner is unregistered and cannot take a job
             self._finished[run.id] = name, "stopped"
 
     async def wait_for_change(self) -> None:
         """Wait until a runner's run changes."""
-        with self._peer.changes.watch() as changes:
+        with self._node.changes.watch() as changes:
             async for run in changes:
-                changed = None if run is None else self._peer.replica.runs.get(run)
+                changed = None if run is None else self._node.runs.get(run)
                 if changed is not None and self._is_runner_run(changed):
                     return
 

@@ -18,7 +18,7 @@ from coterie.forge.app_key import AppKey
 from coterie.forge.runners.cluster_provisioner import ClusterProvisioner
 from coterie.forge.runners.provider import RunnerProvider
 from coterie.forge.runners.scopes import RunnerConfig
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.errors import MISSING_ROLE_HINT, NotAllowed, UserError
 
@@ -40,19 +40,19 @@ class RunnerQueues(Collector):
     def __init__(
         self,
         queues: Sequence[RunnerConfig],
-        peer: Peer,
+        node: Node,
         submitter: Submitter,
         duties: SingletonTasks,
         name: str,
         environment: Mapping[str, str] = os.environ,
         app: AppKey | None = None,
     ) -> None:
-        self._peer = peer
+        self._node = node
         self._duties = duties
         self._providers: dict[str, RunnerProvider] = {}
         for config in queues:
-            name_prefix = config.build_name_prefix(peer.replica.coterie.id, environment)
-            create_backend = partial(ClusterProvisioner, peer, submitter, name_prefix)
+            name_prefix = config.build_name_prefix(node.coterie.id, environment)
+            create_backend = partial(ClusterProvisioner, node, submitter, name_prefix)
             self._providers[name_prefix] = RunnerProvider(config, create_backend, name_prefix, name, environment, app)
 
     async def run(self) -> None:
@@ -83,8 +83,8 @@ class RunnerQueues(Collector):
         This leaves the singleton task to another member.
         """
         await provider.require_token(http)
-        replica = self._peer.replica
-        if not replica.local.may("submit"):
+        node = self._node
+        if not node.local.may("submit"):
             raise NotAllowed("this peer needs the submit role to submit runners", MISSING_ROLE_HINT)
 
     def list_views(self) -> tuple[RunnerQueueView, ...]:
@@ -93,7 +93,7 @@ class RunnerQueues(Collector):
 
     def _build_view(self, name_prefix: str, provider: RunnerProvider) -> RunnerQueueView:
         report = provider.get_status()
-        listener = find_holder(SINGLETON_PREFIX + name_prefix, self._peer.replica.runs) or ""
+        listener = find_holder(SINGLETON_PREFIX + name_prefix, self._node.runs) or ""
         scope, label = str(provider.scope), provider.config.label
         if report is None:
             return RunnerQueueView(scope, label, listener, problem=provider.problem)

@@ -28,7 +28,7 @@ from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
 from coterie.forge.tokens import Token
 from coterie.formats.hosts import is_loopback_host
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.scheduling.repositories import Repository
@@ -54,7 +54,7 @@ class RepositoryGone(NotFound):
 class AddedRepositories:
     """This machine's access to the added repositories. `allow` and `owners` come from its settings."""
 
-    peer: Peer
+    node: Node
     entries: AddedList
     clients: ForgeClients
     mirrors: Mirrors
@@ -105,15 +105,15 @@ class AddedRepositories:
 
     async def subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
         """Return the subscription to a repository under its current names. Raise UserError on failure."""
-        subscription, repositories = await self._subscribe(repository, entry), self.peer.replica.coterie.repositories
+        subscription, repositories = await self._subscribe(repository, entry), self.node.coterie.repositories
         return replace(
             subscription,
             is_removed=lambda: repositories.get(repository.id) is None,
-            read_modes=partial(read_modes, self.peer, repository.id),
+            read_modes=partial(read_modes, self.node, repository.id),
         )
 
     async def _subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
-        cursors = SharedCursors(self.peer, repository.cursor_topic)
+        cursors = SharedCursors(self.node, repository.cursor_topic)
         if entry.host_type == "directory":
             git = await _open_directory(entry.location)
             repository = replace(repository, default_branch=await find_default_branch(git), state="")

@@ -26,7 +26,7 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import RateLimited, is_access_error
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.changes import Watcher
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
@@ -62,20 +62,20 @@ Target = tuple[Repository, AddedEntry]
 log = structlog.get_logger(__name__)
 
 
-def read_pollers(peer: Peer, repository: Repository) -> dict[PeerId, str]:
+def read_pollers(node: Node, repository: Repository) -> dict[PeerId, str]:
     """Return the members that have access to a repository, each with READY or its error."""
-    notes = read_notes(peer, build_topic(repository.id, POLLERS))
-    is_poller = peer.replica.coterie.repositories.is_poller
+    notes = read_notes(node, build_topic(repository.id, POLLERS))
+    is_poller = node.coterie.repositories.is_poller
     return {PeerId(member): text for member, text in notes.items() if is_poller(PeerId(member))}
 
 
-def elect_leader(peer: Peer, repository: Repository, excluded: Container[str] = ()) -> PeerId | None:
+def elect_leader(node: Node, repository: Repository, excluded: Container[str] = ()) -> PeerId | None:
     """Return the member that polls a repository, or None if no member with access is online and not `excluded`."""
-    pollers = read_pollers(peer, repository)
-    online = [member for member in pollers if member not in excluded and peer.replica.members.is_online(member)]
+    pollers = read_pollers(node, repository)
+    online = [member for member in pollers if member not in excluded and node.members.is_online(member)]
     candidates = [member for member in online if pollers[member] == READY] or online
     if repository.comment_commands.isdecimal():  # only a member that may vouch can execute them
-        candidates = list(filter(peer.replica.members.may_vouch, candidates)) or candidates
+        candidates = list(filter(node.members.may_vouch, candidates)) or candidates
     owner = repository.name.rpartition("/")[0]
     return rank(hashlib.sha256(owner.encode()).digest(), candidates)[0] if candidates else None
 
@@ -104,32 +104,32 @@ class AddedPoller:
 
         After a start or a pause, it first waits for the cursors that another member may have saved in the meantime.
         """
-        peer = self.added.peer
-        others = read_pollers(peer, repository).keys() - {peer.replica.me}
+        node = self.added.node
+        others = read_pollers(node, repository).keys() - {node.me}
         grace_began_at = trio.current_time() - SYNC_GRACE_PERIOD_S
         # After a pause, the announcements that arrive first may be as old as the pause.
-        if others and peer.replica.local.get_resume_time(peer.now()) > grace_began_at:
+        if others and node.local.get_resume_time(node.now()) > grace_began_at:
             return False
         if self._started_at > grace_began_at and not self._has_cursors_of(others):
             return False
-        return elect_leader(peer, repository) == peer.replica.me
+        return elect_leader(node, repository) == node.me
 
     def _has_cursors_of(self, pollers: Collection[PeerId]) -> bool:
         """Return whether the pollers have had time to hand over, and this machine has all that they have announced."""
-        replica, now = self.added.peer.replica, trio.current_time()
+        node, now = self.added.node, trio.current_time()
         for poller in pollers:
-            if replica.members.get_heads(poller):
+            if node.members.get_heads(poller):
                 self._heard_at.setdefault(poller, now)
         return all(
             self._heard_at.get(poller, inf) + HANDOVER_S <= now
-            and replica.members.is_online(poller)
-            and replica.log.has_events(replica.members.get_heads(poller))
-            and not replica.log.is_partial
+            and node.members.is_online(poller)
+            and node.log.has_events(node.members.get_heads(poller))
+            and not node.log.is_partial
             for poller in pollers
         )
 
     def find_leader(self, repository: Repository) -> PeerId | None:
-        return elect_leader(self.added.peer, repository)
+        return elect_leader(self.added.node, repository)
 
     async def subscribe(self, repository: Repository) -> Subscription | None:
         entry = self.added.find_entry(repository)
@@ -146,11 +146,11 @@ class AddedPoller:
 
     async def run(self) -> None:
         """Poll the repositories that this machine leads, until cancelled."""
-        peer = self.added.peer
+        node = self.added.node
         self._busy.clear()  # a restart has cancelled those polls
-        self._started_at = trio.current_time() if any(peer.replica.coterie.repositories) else -inf
+        self._started_at = trio.current_time() if any(node.coterie.repositories) else -inf
         async with trio.open_nursery() as nursery:
-            with peer.changes.watch() as self._changes:
+            with node.changes.watch() as self._changes:
                 while True:
                     try:
                         targets = await self.list_targets()
@@ -173,37 +173,37 @@ class AddedPoller:
 
     async def list_targets(self) -> list[Target]:
         """Return the repositories that this machine may access, and publish that it may."""
-        replica = self.added.peer.replica
-        repositories = replica.coterie.repositories
+        node = self.added.node
+        repositories = node.coterie.repositories
         for id_, state in tuple(self.sync.states.items()):
             if state.subscription.repository.mode == "added" and repositories.get(id_) is None:
                 await self.sync.remove(state.subscription.repository)  # a sync may have raced with the removal
         targets: list[Target] = []
-        for repository in repositories if repositories.is_poller(replica.me) else ():
+        for repository in repositories if repositories.is_poller(node.me) else ():
             entry = self.added.find_entry(repository)
-            status = read_pollers(self.added.peer, repository).get(replica.me)
+            status = read_pollers(self.added.node, repository).get(node.me)
             if (status is None) != (entry is None):
                 await self.publish(repository, READY if entry else "")
             elif status == READY and self._is_stalled(repository):
                 await self.publish(repository, STALL_PROBLEM)
             if entry is not None:
-                await acknowledge_modes(self.added.peer, repository.id)
+                await acknowledge_modes(self.added.node, repository.id)
                 targets.append((repository, entry))
         return targets
 
     def _is_stalled(self, repository: Repository) -> bool:
         if repository.id not in self._busy:
             return False
-        peer = self.added.peer
-        resumed_at = peer.replica.local.get_resume_time(peer.now())
+        node = self.added.node
+        resumed_at = node.local.get_resume_time(node.now())
         since = max(self._busy[repository.id], self.sync.get_progress_time(repository), resumed_at)
         return since + STALL_S <= trio.current_time()
 
     async def publish(self, repository: Repository, status: str) -> None:
         """Record READY, this machine's error, or with an empty string that it has no access. May raise UserError."""
-        peer = self.added.peer
-        if peer.replica.coterie.repositories.get(repository.id) is not None:
-            await update_notes(peer, build_topic(repository.id, POLLERS), {peer.replica.me: status})
+        node = self.added.node
+        if node.coterie.repositories.get(repository.id) is not None:
+            await update_notes(node, build_topic(repository.id, POLLERS), {node.me: status})
 
     def poll_now(self, repository: Repository) -> None:
         """Make a repository due, even if the forge has asked to wait."""
@@ -213,10 +213,10 @@ class AddedPoller:
 
     def _take_due(self, targets: Sequence[Target]) -> list[list[Target]]:
         """Return the batches to poll now, and mark them as busy."""
-        peer, now = self.added.peer, trio.current_time()
+        node, now = self.added.node, trio.current_time()
         next_at: dict[str, float] = {}
         for repository, _ in targets:
-            is_healthy = read_pollers(peer, repository).get(peer.replica.me) == READY
+            is_healthy = read_pollers(node, repository).get(node.me) == READY
             if repository.id in self._busy or (is_healthy and not self.is_leader(repository)):
                 continue
             state = self.sync.states.get(repository.id)
@@ -231,8 +231,10 @@ class AddedPoller:
         return due
 
     def _has_ready_poller(self, repository: Repository) -> bool:
-        peer = self.added.peer
-        return any(text == READY and peer.is_alive(member) for member, text in read_pollers(peer, repository).items())
+        node = self.added.node
+        return any(
+            text == READY and node.members.is_alive(member) for member, text in read_pollers(node, repository).items()
+        )
 
     def group_into_batches(self, targets: Sequence[Target]) -> list[list[Target]]:
         """Group the repositories about which one request can ask: those of one owner on GitHub."""
@@ -308,18 +310,18 @@ class AddedPoller:
 
     async def _deactivate(self, repository: Repository) -> None:
         """End the schedules of an archived or deleted repository."""
-        if self.added.peer.replica.coterie.repositories.get(repository.id) is not None:
+        if self.added.node.coterie.repositories.get(repository.id) is not None:
             await self.sync.record(repository)
             await self.sync.suspend(repository)
             await self.sync.publish_problems(repository, {})
 
     async def _report(self, repository: Repository, error: UserError, is_leader: bool = False) -> None:
         """Publish an error. The repository counts as deleted once it stays absent and no other member can see it."""
-        peer, problem = self.added.peer, format_with_hint(error)
+        node, problem = self.added.node, format_with_hint(error)
         if not isinstance(error, RepositoryGone):
             self._absences.reset(repository.id)
         is_gone = isinstance(error, RepositoryGone) and self._absences.record(repository.id, trio.current_time())
-        if read_pollers(peer, repository).get(peer.replica.me) == READY:
+        if read_pollers(node, repository).get(node.me) == READY:
             log.warning("cannot poll repository", repository=repository.name, reason=problem)
         try:
             await self.publish(repository, problem)

@@ -63,18 +63,18 @@ class RepositoryCommands:
         apply only if the repository has not been added yet. Raise UserError on failure.
         """
         added, sync = self.poller.added, self.poller.sync
-        replica = added.peer.replica
+        node = added.node
         self._require_poller_roles("add")
         if files or initial_modes:
-            require_support(added.peer)
+            require_support(added.node)
         known = [
             Location(record, entry)
             for entry in added.entries
-            if entry.host_type in FORGE_TYPES and (record := replica.coterie.repositories.get(entry.id))
+            if entry.host_type in FORGE_TYPES and (record := node.coterie.repositories.get(entry.id))
         ]
-        location = await locate(text, name, token, replica.me, added.clients, known)
+        location = await locate(text, name, token, node.me, added.clients, known)
         async with self._lock:
-            recorded, stored = replica.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
+            recorded, stored = node.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
             entry = replace(location.entry, token=token or (stored.token if stored else ""))
             repository = _merge(
                 location.repository,
@@ -103,9 +103,9 @@ class RepositoryCommands:
             for other in replaced:
                 await self._remove(other, is_local=False)
             is_new = recorded is None or recorded.mode != "added"
-            await write_modes(added.peer, repository.id, (initial_modes if is_new else None) or modes)
+            await write_modes(added.node, repository.id, (initial_modes if is_new else None) or modes)
             if recorded is not None and recorded.mode == "discovered":  # continue where discovery stopped
-                cursors = build_cursors(added.peer, recorded.name).read()
+                cursors = build_cursors(added.node, recorded.name).read()
                 await subscription.cursors.update(
                     {key: text for key, text in cursors.items() if key not in mark_applied(ALL_REFS)}
                 )
@@ -124,7 +124,7 @@ class RepositoryCommands:
             raise UserError(f"{new.name} has no pull requests to comment on", "omit --comment-commands")
         value = recorded.comment_commands if recorded else ""
         if choice is not None and not (choice and value.isdecimal()):
-            value = str(self.poller.added.peer.now().wall_ms) if choice else "off"
+            value = str(self.poller.added.node.now().wall_ms) if choice else "off"
         return replace(new, comment_commands=value)
 
     async def enable_comment_commands(self, repository_id: str) -> bool:
@@ -139,7 +139,7 @@ class RepositoryCommands:
         """Return the watch of the same directory, and a deleted namesake. Raise UserError if the name is taken."""
         replaced: list[Repository] = []
         entries = self.watcher.entries
-        for other in self.poller.added.peer.replica.coterie.repositories:
+        for other in self.poller.added.node.coterie.repositories:
             directory = entries[other.id].directory if other.id in entries else ""
             if directory and repository.member and normalize_repository_name(directory) == repository.url:
                 replaced.append(other)
@@ -162,11 +162,11 @@ class RepositoryCommands:
         if (watched := self.watcher.entries.get(repository.id)) is not None:
             await self.watcher.unwatch(watched.directory)
             return
-        members = added.peer.replica.members
+        members = added.node.members
         if repository.mode == "watched" and repository.member in members:
             raise UserError(f"another member watches {repository.name}", "run `coterie repository unwatch` there")
         self._require_poller_roles("remove")
-        if not is_local and not repository.state and "moved" in read_modes(added.peer, repository.id).values():
+        if not is_local and not repository.state and "moved" in read_modes(added.node, repository.id).values():
             raise UserError(
                 f"workflows of {repository.name} are disabled on the forge, so they would run nowhere",
                 "give them back first: coterie repository migrate --undo",
@@ -174,15 +174,15 @@ class RepositoryCommands:
         await trio.to_thread.run_sync(added.entries.remove, repository.id)
         if not is_local:
             await self.poller.sync.remove(repository, (POLLERS, REPORTERS, MODES, ACKNOWLEDGED, UNDO, WARNINGS))
-            await SharedCursors(added.peer, build_topic(repository.id, CURSORS)).reset()
+            await SharedCursors(added.node, build_topic(repository.id, CURSORS)).reset()
         elif added.find_entry(repository) is None:
             await self.poller.publish(repository, "")
         else:
             raise UserError(f"this machine's policy allows {repository.name}", "remove it from `allow` in `policy`")
 
     def _require_poller_roles(self, action: str) -> None:
-        replica = self.poller.added.peer.replica
-        if not replica.coterie.repositories.is_poller(replica.me):
+        node = self.poller.added.node
+        if not node.coterie.repositories.is_poller(node.me):
             raise NotAllowed(
                 f"this machine may not {action} repositories: that takes the role submit, and work or admin",
                 "run the command on another member",

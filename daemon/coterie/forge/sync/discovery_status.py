@@ -8,13 +8,13 @@ from coterie.cluster.singleton_tasks import find_holder
 from coterie.cluster.triggers.polling_views import DueView, LimitView, LookedAfterView, OwnerView
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.sync.poller import OwnerPoller
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.scheduling.cron import find_next_time
 from coterie_protocols.scheduling.repositories import Repository
 
 
-def build_owner_view(peer: Peer, poller: OwnerPoller) -> OwnerView:
+def build_owner_view(node: Node, poller: OwnerPoller) -> OwnerView:
     now, now_ms = trio.current_time(), unix_ms()
 
     def at(when: float) -> str | None:
@@ -24,7 +24,7 @@ def build_owner_view(peer: Peer, poller: OwnerPoller) -> OwnerView:
     buckets = poller.api.limits.buckets if poller.api else {}
     return OwnerView(
         owner=str(poller.owner),
-        member=find_holder(poller.singleton_name, peer.replica.runs) or "",
+        member=find_holder(poller.singleton_name, node.runs) or "",
         is_here=poller.is_leader,
         repositories=poller.repositories,
         looked_at=format_time(poller.polled_at_ms),
@@ -37,9 +37,9 @@ def build_owner_view(peer: Peer, poller: OwnerPoller) -> OwnerView:
     )
 
 
-def build_polled_view(peer: Peer, repository: Repository, polled_at_ms: int, problem: str) -> LookedAfterView:
+def build_polled_view(node: Node, repository: Repository, polled_at_ms: int, problem: str) -> LookedAfterView:
     now = unix_ms()
-    prefix, registrations = build_name_prefix(repository), peer.replica.coterie.registrations.items()
+    prefix, registrations = build_name_prefix(repository), node.coterie.registrations.items()
     ops = [
         registration.op for name, registration in registrations if registration.op.shared and name.startswith(prefix)
     ]

@@ -13,10 +13,10 @@ from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.sync.added_poller import READY, read_pollers
 from coterie.forge.tokens import format_token_advice, needs_new_token
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 
 _OPEN_PULL_REQUEST = re.compile(r"pull/([0-9]+)/head")
@@ -36,30 +36,30 @@ def get_poll_time(state: SyncState | None, poller: PeerId | None, me: PeerId) ->
 
 
 def build_repository_view(
-    peer: Peer, repository: Repository, poller: PeerId | None, state: SyncState | None, local_problem: str = ""
+    node: Node, repository: Repository, poller: PeerId | None, state: SyncState | None, local_problem: str = ""
 ) -> RepositoryView:
     """Return a repository's view. `state` is this machine's last sync, and `poller` the member that polls it."""
-    notes = read_notes(peer, build_topic(repository.id, PROBLEMS))
-    if state is not None and poller == peer.replica.me and state.at_ms:  # these are not truncated
+    notes = read_notes(node, build_topic(repository.id, PROBLEMS))
+    if state is not None and poller == node.me and state.at_ms:  # these are not truncated
         notes = {key: text for key, text in state.problems.items() if text}
     unserved, poll_problem = notes.pop(UNSERVED_KEY, ""), local_problem or notes.pop("poll", "")
-    access_problems = tuple(list_access_problems(peer, repository, poller))
+    access_problems = tuple(list_access_problems(node, repository, poller))
     is_repeated = any(poll_problem[:100] in problem for problem in access_problems)
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
     problems = tuple(add_token_advice(problem, repository) for problem in problems)
-    get_name, warnings = peer.replica.members.get_name, read_notes(peer, build_topic(repository.id, WARNINGS))
+    get_name, warnings = node.members.get_name, read_notes(node, build_topic(repository.id, WARNINGS))
     audit = (
         add_token_advice(text, repository) for key, text in warnings.items() if not key.startswith(MEMBER_PREFIXES)
     )
-    cursors = SharedCursors(peer, repository.cursor_topic)
+    cursors = SharedCursors(node, repository.cursor_topic)
     return RepositoryView(
         directory=repository.url if repository.host_type == "directory" else "",
         repository=repository.name,
         branches=(),
         default_branch=repository.default_branch,
         refs=len(state.refs) if state else 0,
-        looked_at=format_rfc3339(at_ms) if (at_ms := get_poll_time(state, poller, peer.replica.me)) else None,
+        looked_at=format_rfc3339(at_ms) if (at_ms := get_poll_time(state, poller, node.me)) else None,
         problem=problems[0] if problems else "",
         bound_names=() if repository.mode == "registered" else (repository.bound_name,),
         id=repository.id,
@@ -68,15 +68,15 @@ def build_repository_view(
         url=repository.url,
         state=repository.state or "active",
         polled_by=get_name(poller) if poller else "",
-        pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
+        pollers=tuple(sorted(map(get_name, read_pollers(node, repository)))),
         problems=problems,
         warnings=(
-            *list_handover_problems(peer, repository),
-            *list_expiries(peer.replica, repository).values(),
-            *_check_apps(peer, repository, warnings),
+            *list_handover_problems(node, repository),
+            *list_expiries(node, repository).values(),
+            *_check_apps(node, repository, warnings),
             *audit,
         ),
-        runs_all_workflows=get_mode(read_modes(peer, repository.id), OTHERS) == "run",
+        runs_all_workflows=get_mode(read_modes(node, repository.id), OTHERS) == "run",
         unserved_events=tuple(unserved.split()),
         default_permissions=repository.default_permissions or "read",
         comment_commands=repository.comment_commands.isdecimal(),
@@ -95,11 +95,11 @@ def add_token_advice(problem: str, repository: Repository) -> str:
     return f"{problem}; {format_token_advice(repository.server_url, repository.full_name)}"
 
 
-def _check_apps(peer: Peer, repository: Repository, notes: Mapping[str, str]) -> Iterator[str]:
+def _check_apps(node: Node, repository: Repository, notes: Mapping[str, str]) -> Iterator[str]:
     """Only the App that started a check run can complete it, and a commit status does not replace one."""
-    apps = {member: notes.get(APP_PREFIX + member, "") for member in read_pollers(peer, repository)}
+    apps = {member: notes.get(APP_PREFIX + member, "") for member in read_pollers(node, repository)}
     if len(set(apps.values())) > 1:
-        names = sorted(peer.replica.members.get_name(member) for member in apps if apps[member] != max(apps.values()))
+        names = sorted(node.members.get_name(member) for member in apps if apps[member] != max(apps.values()))
         yield (
             "checks can stay pending after a failover, because not every member has the same GitHub App; run "
             f"{' and '.join(f'`coterie github app --give {shlex.quote(name)}`' for name in names)} on an admin's "
@@ -107,16 +107,16 @@ def _check_apps(peer: Peer, repository: Repository, notes: Mapping[str, str]) ->
         )
 
 
-def list_handover_problems(peer: Peer, repository: Repository) -> Iterator[str]:
+def list_handover_problems(node: Node, repository: Repository) -> Iterator[str]:
     """Report an unfinished move or undo. This must not need the forge, whose outage may be the cause."""
-    if files := list_interrupted(peer, repository.id):
+    if files := list_interrupted(node, repository.id):
         yield (
             "a handover was interrupted or is in progress, so these workflows may run nowhere; finish it with "
             f"`coterie repository migrate --move` or `--undo`: {', '.join(files)}"
         )
 
 
-def list_expiries(replica: Replica, repository: Repository) -> dict[PeerId, str]:
+def list_expiries(replica: ReplicaQueries, repository: Repository) -> dict[PeerId, str]:
     """Return a warning for each member whose token for a repository expires soon."""
     notes = replica.coterie.get_notes(build_topic(repository.id, WARNINGS))
     dates = {PeerId(key.removeprefix(EXPIRY_PREFIX)): note.text for key, note in notes.items()}
@@ -136,7 +136,7 @@ def list_duplicate_problems(repository: Repository, files: Iterable[RegisteredFi
             yield f"{file.name} is also registered by hand, so it runs twice; to stop that: {command}"
 
 
-def list_access_problems(peer: Peer, repository: Repository, poller: PeerId | None) -> Iterator[str]:
+def list_access_problems(node: Node, repository: Repository, poller: PeerId | None) -> Iterator[str]:
     """Yield what keeps any member from polling a repository or from reporting its statuses."""
     if repository.state == "archived":
         yield "it is archived, so nothing runs"
@@ -144,13 +144,13 @@ def list_access_problems(peer: Peer, repository: Repository, poller: PeerId | No
         yield "it was deleted or is no longer visible, so nothing runs"
     if poller is None and repository.mode != "registered":
         yield "no member with access to it is online"
-    for member, text in read_pollers(peer, repository).items():
+    for member, text in read_pollers(node, repository).items():
         if text != READY:
-            yield f"on {peer.replica.members.get_name(member)}: {text}"
-    yield from list_report_problems(peer, repository)
+            yield f"on {node.members.get_name(member)}: {text}"
+    yield from list_report_problems(node, repository)
 
 
-def list_report_problems(peer: Peer, repository: Repository) -> Iterator[str]:
-    for reporter, text in read_notes(peer, build_topic(repository.id, REPORT_PROBLEMS)).items():
-        if peer.replica.members.is_online(PeerId(reporter)):
-            yield f"on {peer.replica.members.get_name(PeerId(reporter))}: cannot report statuses: {text}"
+def list_report_problems(node: Node, repository: Repository) -> Iterator[str]:
+    for reporter, text in read_notes(node, build_topic(repository.id, REPORT_PROBLEMS)).items():
+        if node.members.is_online(PeerId(reporter)):
+            yield f"on {node.members.get_name(PeerId(reporter))}: cannot report statuses: {text}"

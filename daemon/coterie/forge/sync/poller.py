@@ -25,7 +25,7 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import ApiError, RateLimited, is_access_error, is_temporary
 from coterie.forge.sync.lister import ListRepositories, RepositorySummary
 from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
@@ -88,16 +88,14 @@ class OwnerPoller:
         return build_singleton_name(str(self.owner))
 
     @property
-    def _peer(self) -> Peer:
-        return self.sync.starter.peer
+    def _node(self) -> Node:
+        return self.sync.starter.node
 
     @property
     def is_enabled(self) -> bool:
         """Whether this machine may submit runs and its policy may match some of the owner's repositories."""
         names = (pattern.partition("@")[0].rpartition("/")[0] for pattern in self.rules.allow)
-        return self._peer.replica.local.may("submit") and any(
-            matches_pattern(n, str(self.owner).lower()) for n in names
-        )
+        return self._node.local.may("submit") and any(matches_pattern(n, str(self.owner).lower()) for n in names)
 
     def covers(self, registration: Registration) -> bool:
         """Return whether a registered workflow comes from one of this owner's repositories."""
@@ -128,7 +126,7 @@ class OwnerPoller:
     async def _poll_until_failure(self) -> float:
         """Poll until another member should try. Return when the next poll is due."""
         while True:
-            may_hand_over = self._failures % FAILURES_PER_HANDOVER == 0 and len(self._peer.replica.members.online) > 1
+            may_hand_over = self._failures % FAILURES_PER_HANDOVER == 0 and len(self._node.members.online) > 1
             wait_s = await self.poll(STALL_S if may_hand_over else inf)
             self.next_at = trio.current_time() + max(wait_s, self.interval_s)
             if self.access_errors >= REJECTIONS_MAX or (may_hand_over and self._failures):
@@ -180,14 +178,14 @@ class OwnerPoller:
 
     def _is_discoverable(self, remote: RemoteRepository) -> bool:
         """Return whether the policy allows a repository, and nobody has added it explicitly."""
-        recorded = self._peer.replica.coterie.repositories.get(remote.id)
+        recorded = self._node.coterie.repositories.get(remote.id)
         return bool(self.rules.match_patterns(remote.hosted_name)) and (recorded is None or recorded.mode != "added")
 
     def _build_subscription(self, api: GitHubApi, remote: RemoteRepository, has_tags: bool = True) -> Subscription:
         repository = remote.build_record("discovered")
-        cursors = build_cursors(self._peer, repository.name)
+        cursors = build_cursors(self._node, repository.name)
         # A 404 for the workflow directory looks like a repository without tags, until its next push.
-        has_tags = has_tags or pull_requests.NEWEST_KEY in read_notes(self._peer, cursors.topic)
+        has_tags = has_tags or pull_requests.NEWEST_KEY in read_notes(self._node, cursors.topic)
         return Subscription(
             repository,
             (repository.name,),
@@ -209,7 +207,7 @@ class OwnerPoller:
         owner, _, name = fields["full_name"].partition("/")
         is_private = described.get("private") is not False
         remote = RemoteRepository(self.owner.host, owner, name, fields["default_branch"], fields["id"], is_private)
-        recorded = self._peer.replica.coterie.repositories.get(remote.id)
+        recorded = self._node.coterie.repositories.get(remote.id)
         is_known = recorded is not None and recorded.name == remote.hosted_name
         if not is_known and not fields["html_url"].startswith(f"{remote.host.web}/"):
             return
@@ -251,7 +249,7 @@ class OwnerPoller:
         """Record which allowed repositories are unlisted or empty, and return those that may still exist."""
         found, now = {summary.repository.id for summary in listed if not summary.is_empty}, trio.current_time()
         ids = {summary.repository.hosted_name: summary.repository.id for summary in listed}
-        owned = filter(self.owns, self._peer.replica.coterie.repositories)
+        owned = filter(self.owns, self._node.coterie.repositories)
         recorded = (item for item in owned if ids.get(item.name, item.id) == item.id)  # or another one has its name
         absent = (item for item in recorded if item.id not in found and self.rules.match_patterns(item.name))
         return [repository for repository in absent if not self._absences.record(repository.id, now)]
@@ -259,34 +257,34 @@ class OwnerPoller:
     async def _prepare_cursors(self, listed: Sequence[RepositorySummary], allowed: Sequence[RepositorySummary]) -> None:
         """Record what is known about repositories before their first fetch, so that their next push starts runs."""
         topic = f"owner {self.owner}".lower()[:NOTE_CHARS_MAX]
-        newest = read_notes(self._peer, topic).get(NEWEST_KEY, "")
+        newest = read_notes(self._node, topic).get(NEWEST_KEY, "")
         for summary in allowed:
             remote = summary.repository
-            cursors = build_cursors(self._peer, remote.hosted_name)
-            recorded = self._peer.replica.coterie.repositories.get(remote.id)
+            cursors = build_cursors(self._node, remote.hosted_name)
+            recorded = self._node.coterie.repositories.get(remote.id)
             is_new = newest.isdecimal() and summary.number > int(newest) and not summary.is_fork
             if recorded is not None and recorded.name != remote.hosted_name:
-                await _replace_cursors(cursors, build_cursors(self._peer, recorded.name).read())
+                await _replace_cursors(cursors, build_cursors(self._node, recorded.name).read())
             elif recorded is None and (is_new or summary.is_empty):
                 await _replace_cursors(cursors, mark_applied(self.rules.match_patterns(remote.hosted_name)))
             if not summary.is_tagged and summary.commit:
                 await cursors.update({BRANCH + remote.default_branch: summary.commit})
         numbers = (int(newest) if newest.isdecimal() else 0, *(summary.number for summary in listed))
-        await update_notes(self._peer, topic, {NEWEST_KEY: str(max(numbers))})
+        await update_notes(self._node, topic, {NEWEST_KEY: str(max(numbers))})
 
     async def _release_others(self, active: Sequence[Repository]) -> None:
         """Release the owner's repositories that are not in `active`.
 
         These were deleted or archived, have no tagged workflows left, or are no longer allowed.
         """
-        ids, recorded = {repository.id for repository in active}, tuple(self._peer.replica.coterie.repositories)
+        ids, recorded = {repository.id for repository in active}, tuple(self._node.coterie.repositories)
         self._drop_states(ids)
         for repository in recorded:
             if self.owns(repository) and repository.id not in ids:
                 await self.sync.remove(repository)
         added = (repository for repository in recorded if repository.mode == "added")
         prefixes = tuple(map(build_name_prefix, (*active, *added)))
-        for name, registration in tuple(self._peer.replica.coterie.registrations.items()):
+        for name, registration in tuple(self._node.coterie.registrations.items()):
             if registration.op.shared and self.covers(registration) and not name.startswith(prefixes):
                 await self.sync.starter.registry.unregister(name)
 
@@ -301,9 +299,9 @@ def build_singleton_name(owner: str) -> str:
     return f"repositories of {owner}".lower()
 
 
-def build_cursors(peer: Peer, hosted_name: str) -> SharedCursors:
+def build_cursors(node: Node, hosted_name: str) -> SharedCursors:
     """Return a discovered repository's cursors."""
-    return SharedCursors(peer, build_discovery_topic(hosted_name))
+    return SharedCursors(node, build_discovery_topic(hosted_name))
 
 
 async def _replace_cursors(cursors: SharedCursors, values: Mapping[str, str]) -> None:

@@ -66,7 +66,7 @@ class WorkflowRefresher:
 
     async def _is_returned(self, registration: Registration, repository: Repository) -> bool:
         """Return whether the forge shows that it runs a moved workflow. Schedules continue while it does not answer."""
-        if "moved" not in read_modes(self.sync.starter.peer, repository.id).values():
+        if "moved" not in read_modes(self.sync.starter.node, repository.id).values():
             return False
         file = (await self.sync.starter.registry.fetch_listener(registration)).file
         with trio.move_on_after(FORGE_CHECK_S_MAX):
@@ -117,5 +117,5 @@ class WorkflowRefresher:
         if (registration := replica.coterie.registrations.get(name)) is None:
             return True
         commit = (await starter.registry.fetch_listener(registration)).git.sha
-        recorded = SharedCursors(starter.peer, repository.cursor_topic).read_ref(ref)
+        recorded = SharedCursors(starter.node, repository.cursor_topic).read_ref(ref)
         return replica.coterie.registrations.get(name) == registration and commit in (fetched, recorded or commit)

@@ -7,12 +7,12 @@ one repository to another.
 from collections.abc import Collection, Iterator, Sequence
 
 from coterie_protocols.policy import matches_pattern
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
 
 
 def list_rename_problems(
-    replica: Replica, repository: Repository, bound_names: Collection[str], allow: Sequence[str]
+    replica: ReplicaQueries, repository: Repository, bound_names: Collection[str], allow: Sequence[str]
 ) -> Iterator[str]:
     """Yield what no longer applies to a repository since it was renamed.
 

@@ -90,8 +90,8 @@ class RepositoryService:
         lister: ListRepositories | None = None,
         environment: Mapping[str, str] = os.environ,
     ) -> None:
-        peer = starter.peer
-        self._settings, self._peer, self._registry = settings, peer, starter.registry
+        node = starter.node
+        self._settings, self._node, self._registry = settings, node, starter.registry
         directory, rules = settings.data_dir, settings.rules
         remove_tree(starter.staging_dir)  # partial archives left by a killed daemon
         starter.staging_dir.mkdir(mode=0o700, parents=True)
@@ -101,7 +101,7 @@ class RepositoryService:
         self.watcher = RepositoryWatcher(watch_list, self.sync, settings.interval_s, settings.job_tokens)
         owners = tuple(parse_owner(owner, environment) for owner in settings.owners)
         added_list = AddedList(directory / FILE_NAME)
-        self.added = AddedRepositories(peer, added_list, self.clients, self._mirrors, rules.allow, owners)
+        self.added = AddedRepositories(node, added_list, self.clients, self._mirrors, rules.allow, owners)
         self.added_poller = AddedPoller(self.added, self.sync, settings.interval_s, settings.forge_interval_s)
         self._interval_s, lister = settings.forge_interval_s or DISCOVERY_INTERVAL_S, lister or RepositoryLister().list
         self.owner_pollers = tuple(
@@ -137,7 +137,7 @@ class RepositoryService:
     def _find_record(self, repository_id: str) -> Repository | None:
         """Return a repository's record. A machine that may not publish records still knows what it watches."""
         entry = self.watcher.entries.get(repository_id)
-        return self.watcher.describe(entry) if entry else self._peer.replica.coterie.repositories.get(repository_id)
+        return self.watcher.describe(entry) if entry else self._node.coterie.repositories.get(repository_id)
 
     async def subscribe(self, repository_id: str) -> Subscription | None:
         """Return this machine's subscription to a repository, or None if it has no access. May raise UserError."""
@@ -154,8 +154,8 @@ class RepositoryService:
         return poller.find_leader(repository) if poller else None
 
     def _is_leader(self, repository_id: str) -> bool:
-        repository = self._peer.replica.coterie.repositories.get(repository_id)
-        return repository is not None and self._find_poller(repository) == self._peer.replica.me
+        repository = self._node.coterie.repositories.get(repository_id)
+        return repository is not None and self._find_poller(repository) == self._node.me
 
     # -- webhook --------------------------------------------------------------------------------------------------
 
@@ -233,17 +233,17 @@ class RepositoryService:
 
     def _list_records(self, files: Sequence[RegisteredFile] = ()) -> list[Repository]:
         watched = self.watcher.entries
-        others = (repository for repository in self._peer.replica.coterie.repositories if repository.id not in watched)
+        others = (repository for repository in self._node.coterie.repositories if repository.id not in watched)
         registered = {file.repository.id: file.repository for file in files if file.repository.mode == "registered"}
         return [*map(self.watcher.describe, watched.values()), *others, *registered.values()]
 
     def _build_view(self, repository: Repository, files: Sequence[RegisteredFile]) -> RepositoryView:
         state, problem = self.sync.states.get(repository.id), self.watcher.problems.get(repository.id, "")
-        view = build_repository_view(self._peer, repository, self._find_poller(repository), state, problem)
+        view = build_repository_view(self._node, repository, self._find_poller(repository), state, problem)
         problems = [*view.problems, *list_duplicate_problems(repository, files)]
         if repository.former_names:
             bound_names = self._registry.submitter.list_bound_repositories()
-            problems += list_rename_problems(self._peer.replica, repository, bound_names, self._settings.rules.allow)
+            problems += list_rename_problems(self._node, repository, bound_names, self._settings.rules.allow)
         view = replace(view, problem=problems[0] if problems else "", problems=tuple(problems))
         if (entry := self.watcher.entries.get(repository.id)) is None:
             return view
@@ -253,15 +253,15 @@ class RepositoryService:
     def _list_polled_views(self) -> Iterator[LookedAfterView]:
         """Yield the repositories on forges that this machine has polled, and the added ones that have a problem."""
         states = {id_: state for id_, state in self.sync.states.items() if state.subscription.api is not None}
-        added = {item.id: item for item in self._peer.replica.coterie.repositories if item.mode == "added"}
+        added = {item.id: item for item in self._node.coterie.repositories if item.mode == "added"}
         for id_, repository in ({id_: state.subscription.repository for id_, state in states.items()} | added).items():
-            shared = list_access_problems(self._peer, repository, self._find_poller(repository)) if id_ in added else ()
+            shared = list_access_problems(self._node, repository, self._find_poller(repository)) if id_ in added else ()
             state, problem = states.get(id_), next(iter(shared), "")
             if state is not None:
-                at_ms = get_poll_time(state, self._find_poller(repository), self._peer.replica.me)
-                yield build_polled_view(self._peer, repository, at_ms, state.problem or problem)
+                at_ms = get_poll_time(state, self._find_poller(repository), self._node.me)
+                yield build_polled_view(self._node, repository, at_ms, state.problem or problem)
             elif problem:
-                yield build_polled_view(self._peer, repository, 0, problem)
+                yield build_polled_view(self._node, repository, 0, problem)
 
     def status(self) -> DiscoveryView:
         """Return the state of the owners and their repositories."""
@@ -270,7 +270,7 @@ class RepositoryService:
         return DiscoveryView(
             interval_s=self._interval_s,
             allow=self._settings.rules.allow,
-            owners=tuple(build_owner_view(self._peer, poller) for poller in self.owner_pollers),
+            owners=tuple(build_owner_view(self._node, poller) for poller in self.owner_pollers),
             repositories=tuple(sorted(self._list_polled_views(), key=lambda view: view.repository)),
             webhook=WebhookView(self._settings.webhook, *counts, self._webhook_problem)
             if self._settings.webhook

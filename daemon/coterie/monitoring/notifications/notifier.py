@@ -39,7 +39,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 BATCH_WINDOW_S: Final = 5.0
 """The delay after a change. It batches related failures and lets notes from partitioned members arrive."""
@@ -92,7 +92,7 @@ class Notifier:
     topic: str
     display_name: str
     scope: NotificationFilter
-    replica: Replica
+    replica: ReplicaQueries
     watch: Callable[[], AbstractContextManager[Watcher[RunId | None]]]
     duties: SingletonTasks
     summarize: Callable[[ResultChange], Awaitable[ChangeSummary]]

@@ -17,7 +17,7 @@ from coterie.monitoring.notifications.notification import ChangeSummary, format_
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 
 CommentMode = Literal["auto", "always", "never"]
@@ -35,7 +35,7 @@ log = structlog.get_logger(__name__)
 class PullRequestCommenter:
     """Keeps the comment of each pull request in line with the newest runs of its workflows."""
 
-    replica: Replica
+    replica: ReplicaQueries
     summarizer: ChangeSummarizer
     mode: CommentMode
     get_link_url: Callable[[], str]

@@ -22,7 +22,7 @@ from coterie.monitoring.notifications.views import (
     PingView,
     TargetView,
 )
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
@@ -42,14 +42,14 @@ class NotificationService:
     def __init__(
         self,
         targets: Sequence[NotificationTarget],
-        peer: Peer,
+        node: Node,
         summarizer: ChangeSummarizer,
         duties: SingletonTasks,
         pings: Callable[[], tuple[PingView, ...]] = tuple,
     ) -> None:
-        self._targets, self._peer, self._summarizer, self._duties, self._pings = (
+        self._targets, self._node, self._summarizer, self._duties, self._pings = (
             targets,
-            peer,
+            node,
             summarizer,
             duties,
             pings,
@@ -58,28 +58,28 @@ class NotificationService:
         self._notifiers = {topic: self._create_notifier(topic, target) for topic, target in usable.items()}
 
     def _build_topic(self, target: NotificationTarget) -> str:
-        return NOTIFIED_TOPIC_PREFIX + target.compute_fingerprint(self._peer.replica.coterie.id)
+        return NOTIFIED_TOPIC_PREFIX + target.compute_fingerprint(self._node.coterie.id)
 
     def _create_notifier(self, topic: str, target: NotificationTarget) -> Notifier:
-        replica = self._peer.replica
+        node = self._node
         return Notifier(
             topic=topic,
             display_name=target.display_name,
             scope=target.scope,
-            replica=replica,
-            watch=self._peer.changes.watch,
+            replica=node,
+            watch=self._node.changes.watch,
             duties=self._duties,
             summarize=self._summarizer.summarize,
-            write_notes=self._peer.write_notes,
+            write_notes=self._node.write_notes,
             send=partial(send_notification, target),
             get_names=self._get_names,
             started_ms=unix_ms(),
-            alerts=AlertTracker(partial(find_alerts, self._peer), target.scope.repositories),
+            alerts=AlertTracker(partial(find_alerts, self._node), target.scope.repositories),
         )
 
     def _get_names(self) -> tuple[str, str]:
-        replica = self._peer.replica
-        return replica.coterie.name, replica.members.get_name(replica.me)
+        node = self._node
+        return node.coterie.name, node.members.get_name(node.me)
 
     async def run(self) -> None:
         """Run all notifiers until cancelled."""
@@ -97,17 +97,17 @@ class NotificationService:
     def _build_view(self, target: NotificationTarget) -> TargetView:
         if target.problem is not None:
             return TargetView(target.display_name, "", False, None, target.problem.message, target.problem.hint)
-        replica, topic = self._peer.replica, self._build_topic(target)
+        node, topic = self._node, self._build_topic(target)
         notifier = self._notifiers[topic]
         last_sent_ms = max(
-            (note.time_ms for key, note in replica.coterie.get_notes(topic).items() if key != SINCE_KEY), default=0
+            (note.time_ms for key, note in node.coterie.get_notes(topic).items() if key != SINCE_KEY), default=0
         )
         problem = notifier.problem if notifier.problem_ms > last_sent_ms else ""
-        if not all(replica.local.may(role) for role in ("submit", "work")):
+        if not all(node.local.may(role) for role in ("submit", "work")):
             problem = MISSING_ROLES_MESSAGE
         return TargetView(
             target=target.display_name,
-            member=find_holder(topic, replica.runs) or "",
+            member=find_holder(topic, node.runs) or "",
             is_here=notifier.is_leader,
             told_at=format_rfc3339(last_sent_ms) if last_sent_ms else None,
             problem=problem,

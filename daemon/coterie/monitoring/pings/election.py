@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.notes import PINGS_TOPIC
@@ -21,19 +21,19 @@ log = structlog.get_logger(__name__)
 class PingElection:
     """This member's view of the members that can send each ping. URLs appear only as fingerprints."""
 
-    peer: Peer
+    node: Node
 
     async def publish(self, fingerprints: Collection[str]) -> None:
         """Update the notes that list this member's URL fingerprints, if they have changed."""
-        me = self.peer.replica.me
+        me = self.node.me
         desired_keys = {f"{fingerprint}/{me}" for fingerprint in fingerprints}
         while True:
-            current_keys = {key for key in self.peer.replica.coterie.get_notes(PINGS_TOPIC) if key.endswith(f"/{me}")}
+            current_keys = {key for key in self.node.coterie.get_notes(PINGS_TOPIC) if key.endswith(f"/{me}")}
             updates = dict.fromkeys(current_keys - desired_keys, "") | dict.fromkeys(desired_keys - current_keys, "1")
             if not updates:
                 return
             try:
-                await self.peer.write_notes(PINGS_TOPIC, updates)
+                await self.node.write_notes(PINGS_TOPIC, updates)
             except NotAllowed as error:
                 log.warning("cannot coordinate pings with other members", reason=error.message)
                 return
@@ -47,8 +47,8 @@ class PingElection:
         The candidates are the online members with this URL. `ran_by` wins if it is a candidate; otherwise the lowest
         peer ID wins.
         """
-        replica = self.peer.replica
-        keys = (key.partition("/") for key in replica.coterie.get_notes(PINGS_TOPIC))
+        node = self.node
+        keys = (key.partition("/") for key in node.coterie.get_notes(PINGS_TOPIC))
         candidates = [PeerId(peer) for key_fingerprint, _, peer in keys if key_fingerprint == fingerprint]
-        online = [peer for peer in candidates if replica.members.is_online(peer)]
-        return (ran_by if ran_by in online else min(online, default=replica.me)) == replica.me
+        online = [peer for peer in candidates if node.members.is_online(peer)]
+        return (ran_by if ran_by in online else min(online, default=node.me)) == node.me

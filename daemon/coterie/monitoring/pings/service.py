@@ -16,7 +16,7 @@ from coterie.monitoring.pings.election import PingElection
 from coterie.monitoring.pings.pinger import Pinger
 from coterie.monitoring.pings.requests import Ping
 from coterie.monitoring.pings.schedules import ScheduledRunEvent, ScheduledRunTracker
-from coterie.peer.peer import Peer
+from coterie.node.interface import Node
 from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
@@ -37,11 +37,11 @@ class PingService:
         self,
         coterie: NotificationTarget | None,
         schedules: Mapping[str, NotificationTarget],
-        peer: Peer,
+        node: Node,
         summarizer: ChangeSummarizer,
     ) -> None:
-        self._peer, self._summarizer = peer, summarizer
-        self._election = PingElection(peer)
+        self._node, self._summarizer = node, summarizer
+        self._election = PingElection(node)
         targets = {**({} if coterie is None else {COTERIE: coterie}), **schedules}
         self._pingers = {subject: Pinger(target) for subject, target in targets.items()}
 
@@ -63,20 +63,20 @@ class PingService:
                 await self._follow_runs(usable, nursery)
 
     def _compute_fingerprint(self, pinger: Pinger) -> str:
-        return pinger.target.compute_fingerprint(self._peer.replica.coterie.id)
+        return pinger.target.compute_fingerprint(self._node.coterie.id)
 
     async def _ping_each_minute(self, pinger: Pinger) -> None:
-        replica = self._peer.replica
+        node = self._node
         while True:
-            if self._election.is_elected(self._compute_fingerprint(pinger)) and not find_outages(self._peer):
-                online = len(replica.members.online)
-                message = f"{online} of {len(replica.members)} machines are online"
-                pinger.ping(Ping("success", replica.coterie.name, message=message))
+            if self._election.is_elected(self._compute_fingerprint(pinger)) and not find_outages(self._node):
+                online = len(node.members.online)
+                message = f"{online} of {len(node.members)} machines are online"
+                pinger.ping(Ping("success", node.coterie.name, message=message))
             await trio.sleep(MINUTE_S)
 
     async def _follow_runs(self, schedules: Mapping[str, Pinger], nursery: trio.Nursery) -> None:
-        runs = ScheduledRunTracker(self._peer.replica.runs)
-        with self._peer.changes.watch() as watcher:
+        runs = ScheduledRunTracker(self._node.runs)
+        with self._node.changes.watch() as watcher:
             async for id_ in watcher:
                 run_event = None if id_ is None else runs.detect_event(id_, unix_ms())
                 pinger = None if run_event is None else schedules.get(run_event.workflow, schedules.get(ALL_OTHERS))
@@ -93,15 +93,15 @@ class PingService:
 
     async def _ping_failure(self, pinger: Pinger, run_event: ScheduledRunEvent) -> None:
         """Send a failure ping with the same explanation as a notification."""
-        replica = self._peer.replica
-        run, explanation = replica.runs.get(run_event.run), ""
+        node = self._node
+        run, explanation = node.runs.get(run_event.run), ""
         try:
             with contain_errors():
                 if run is not None and run.origin is not None:
                     change = await self._summarizer.summarize(
                         ResultChange(build_subject(run.origin), run_event.run, "failed")
                     )
-                    names = replica.coterie.name, replica.members.get_name(replica.me)
+                    names = node.coterie.name, node.members.get_name(node.me)
                     message = build_change_notification(run_event.id, *names, [change], 0, 0)
                     explanation = f"{message.title}\n{message.message}"
         except UserError as error:

@@ -87,7 +87,7 @@ def _compare(
 async def _find_deployments(sources: Sources, repository: str) -> dict[str, list[DeployedJob]]:
     """Return the deployments by environment, newest first."""
     found: list[DeployedJob] = []
-    stopping = sources.service.peer.replica.capacity.find_stopping_tasks()
+    stopping = sources.service.peer.node.capacity.find_stopping_tasks()
     for entry in sources.iter_repository(repository):
         if entry.has_environment is None:  # the run's records have to be loaded
             await trio.lowlevel.checkpoint()

@@ -26,11 +26,11 @@ class Sources:
 
     @property
     def runs(self) -> RunQueries:
-        return self.service.peer.replica.runs
+        return self.service.peer.node.runs
 
     def iter_repository(self, name: str) -> Iterator[IndexEntry]:
         """Iterate over a repository's runs, newest first, including those from before it was renamed."""
-        name, repositories = name.lower(), self.service.peer.replica.coterie.repositories
+        name, repositories = name.lower(), self.service.peer.node.coterie.repositories
         former = {
             (old, record.id)
             for record in repositories
