@@ -72,6 +72,12 @@ LISTED_NAMES_MAX = 10
 """The maximum number of names to list in a message."""
 
 
+class NotARecipient(UserError):
+    """The run's secrets are not sealed for this peer, because it joined later or is not allowed to run jobs."""
+
+    code = "not-a-recipient"
+
+
 def format_truncated_list(names: Iterable[str]) -> str:
     """Join the first LISTED_NAMES_MAX names with commas, and append the number of omitted names."""
     all_names = list(names)

@@ -30,6 +30,8 @@ PAUSE_S_MAX: Final = 6 * 3600
 
 OFFLINE_LABEL: Final = "offline"
 """A job with this label in `runs-on` has no network access. Only peers that can block the network offer the label."""
+IMAGE_PREFIX: Final = "docker://"
+"""Marks a container image where an action could be named."""
 CONTAINERS_LABEL: Final = "containers"
 """The label added to jobs that have a container, services or `docker://` steps.
 

@@ -13,8 +13,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.formats.ref_names import shorten_ref
-from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL, PeerId
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
+from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_PREFIX, OFFLINE_LABEL, PeerId
 
 if TYPE_CHECKING:
     from coterie_protocols.encoding import Value

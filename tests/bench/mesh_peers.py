@@ -17,6 +17,8 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.runs.plan_reader import StoredPlans
+
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
@@ -53,7 +55,7 @@ async def run_member(
     settings = ReplicaSettings("member", SchedulerSettings(frozenset(), 1))
     replica = Replica(key, coterie, store, settings, random.Random(seed))
     replica.load(store.replay())
-    peer = Peer(replica, store, files, files, unix_ms, PeerSettings())
+    peer = Peer(replica, store, files, StoredPlans(replica, files), files, unix_ms, PeerSettings())
 
     async def deliver(stimulus: Stimulus) -> None:
         await peer.deliver(stimulus)

@@ -15,7 +15,7 @@ from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Unknown
 from coterie_protocols.encoding import Cid, blob_cid_from_digest, decode_value_untrusted, encode
-from coterie_protocols.errors import BadMessage
+from coterie_protocols.errors import BadMessage, NotARecipient
 from coterie_protocols.formats.chunk_list import Chunk, decode_chunk_list_untrusted, encode_chunk_list
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.membership.invitation import (
@@ -49,7 +49,7 @@ from coterie_protocols.workflow.registration import (
     decode_registration_untrusted,
     encode_registration,
 )
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, open_sealed_untrusted, seal
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
 
 VECTORS = Path(coterie_protocols.__file__).parent / "vectors"
 SIGNER = SigningKey(bytes(32))

@@ -8,6 +8,7 @@ from typing import Protocol
 
 import trio
 
+from coterie.cluster.runs.plan_reader import StoredPlans
 from coterie.network.connections.address_book import AddressBook
 from coterie.peer.blob_download import ActiveFetch
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -238,7 +239,7 @@ class Machine:
         replica.peer_exchange.restore(known_peer.record for known_peer in self.book.list_peers() if known_peer.record)
         keep_days = None if settings.keep_s is None else settings.keep_s / 86_400
         shell = PeerSettings(keep_days=keep_days, known_days=settings.known_s / 86_400)
-        return Peer(replica, self.store, self.files, self.files, self.wall_ms, shell)
+        return Peer(replica, self.store, self.files, StoredPlans(replica, self.files), self.files, self.wall_ms, shell)
 
     def _end_life(self) -> None:
         self._journal.kill(self.name, self._medium.now())

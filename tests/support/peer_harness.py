@@ -9,6 +9,7 @@ from typing import cast
 import trio
 import trio.testing
 
+from coterie.cluster.runs.plan_reader import StoredPlans
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer, PeerSettings
@@ -228,6 +229,7 @@ class PeerHarness:
             self.replica,
             self.store,
             self.blobs,
+            StoredPlans(self.replica, self.blobs),
             self.logs,
             lambda: self.wall_ms,
             peer or PeerSettings(),

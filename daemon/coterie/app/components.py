@@ -18,6 +18,7 @@ from coterie.app.peer_settings import (
 )
 from coterie.app.pending_join import store_invitation_contacts
 from coterie.app.snapshot_file import SnapshotFile
+from coterie.cluster.runs.plan_reader import StoredPlans
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.engine.service.prometheus import EngineMetrics
 from coterie.engine.service.service import ExecutionService
@@ -112,7 +113,7 @@ def build_components(
         artifacts_across_repositories=settings.artifacts_across_repositories,
     )
     checks = SubprocessVerifier()
-    peer = Peer(replica, store, blobs, logs, unix_ms, peer_settings, checks, unfinished)
+    peer = Peer(replica, store, blobs, StoredPlans(replica, blobs), logs, unix_ms, peer_settings, checks, unfinished)
     executions, tracing = _build_executions(settings, blobs, peer)
     quotas = DiskQuotas(
         settings.data_dir / QUOTAS_FILE,

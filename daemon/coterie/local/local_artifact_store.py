@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from coterie.local.store.run_file import SavedRun
-from coterie.runner.caches import evict_caches, is_same_cache, mark_used
-from coterie.system.disk import make_private_dir, translate_disk_errors, write_file_durably
-from coterie_protocols.clock.job_files import Artifact, Cache
+from coterie.runner.caches import evict_caches
+from coterie.system.disk import make_private_dir, mark_used, translate_disk_errors, write_file_durably
+from coterie_protocols.clock.job_files import Artifact, Cache, is_same_cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 

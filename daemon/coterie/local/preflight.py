@@ -18,8 +18,8 @@ from coterie.local.prediction.published_ports import find_unavailable_ports, lis
 from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.containers.engine import NoEngine, SlowEngine
-from coterie_protocols.names import CONTAINERS_LABEL
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX, RepositoryAction, read_reference
+from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_PREFIX
+from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission

@@ -5,7 +5,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from coterie.ports.blobs import Blobs
-from coterie.runner.caches import is_same_cache, mark_used
+from coterie.system.disk import mark_used
+from coterie_protocols.clock.job_files import is_same_cache
 from coterie_protocols.clock.ops import ARTIFACTS_MAX, CACHES_MAX, Artifact, Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError

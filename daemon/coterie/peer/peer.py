@@ -28,7 +28,7 @@ from coterie.peer.worker_tasks import WorkerTasks
 from coterie.ports.blobs import Blobs
 from coterie.ports.events import SignatureVerifier, Store
 from coterie.ports.network import Network
-from coterie.ports.tasks import Launcher, Logs, Runner
+from coterie.ports.tasks import Launcher, Logs, PlanReader, Runner
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Role
 from coterie_protocols.effects import (
@@ -116,6 +116,7 @@ class Peer:
         replica: Replica,
         store: Store,
         blobs: Blobs,
+        plans: PlanReader,
         logs: Logs,
         wall_ms: Callable[[], int],
         settings: PeerSettings,
@@ -139,6 +140,7 @@ class Peer:
         self._tasks = RunningTasks(
             replica,
             blobs,
+            plans,
             logs,
             wall_ms,
             self.metrics,

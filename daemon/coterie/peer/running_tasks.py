@@ -11,13 +11,12 @@ import trio
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
-from coterie.peer.fork_requests import find_rejection
 from coterie.peer.metrics import Metrics
 from coterie.peer.task_log import find_canceller, log_end, log_start
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.peer.worker_tasks import INPUT, WorkerTasks
 from coterie.ports.blobs import Blobs
-from coterie.ports.tasks import Logs, Runner
+from coterie.ports.tasks import Logs, PlanReader, Runner
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import describe_full_disk
 from coterie.system.error_boundaries import INTERNAL_ERROR_MESSAGE
@@ -25,15 +24,12 @@ from coterie.system.exception_groups import find_user_error, flatten_exceptions,
 from coterie_protocols.clock.ops import Artifact, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.errors import NotARecipient, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import RUN_CANCELLED
 from coterie_protocols.stimuli import TaskEnded, TaskResult
-from coterie_protocols.workflow.document import decode_trigger_data_untrusted
-from coterie_protocols.workflow.job_authority import derive_authority
-from coterie_protocols.workflow.sealed_secrets import NotARecipient
 
 RETURN_S_MAX: Final = 30.0
 """How long to wait for disconnected members, one of which may have an artifact that a job needs."""
@@ -52,6 +48,7 @@ class RunningTasks:
 
     replica: Replica
     blobs: Blobs
+    plans: PlanReader
     logs: Logs
     wall_ms: Callable[[], int]
     metrics: Metrics
@@ -200,7 +197,7 @@ class RunningTasks:
         Raise UserError for another run that is tainted, since the reader may be privileged or may save a cache.
         """
         reader = task.run
-        crosses = self.artifacts_across_repositories and name != reader and self._is_trusted(task)
+        crosses = self.artifacts_across_repositories and name != reader and self.plans.is_trusted(task)
         run = self.replica.runs.find_for_job(reader, name, crosses_repositories=crosses)
         if run is not None and run.id != reader and self.replica.runs.is_tainted(run):
             raise UserError(
@@ -208,11 +205,6 @@ class RunningTasks:
                 "rerun all of its jobs, and set COTERIE_REUSE: false in the env of its workflow",
             )
         return () if run is None else self.replica.runs.get_artifacts(run)
-
-    def _is_trusted(self, task: StartTask) -> bool:
-        """Ask the plan of a running job, because the op of an older poller does not declare Dependabot's code."""
-        git, payload = decode_trigger_data_untrusted(self.blobs.read_bytes(task.plan))
-        return derive_authority(task.event, payload, git).is_trusted
 
     async def _execute(
         self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, store: BlobArtifactStore
@@ -255,9 +247,8 @@ class RunningTasks:
 
     def _find_refusal(self, task: StartTask) -> TaskResult | None:
         """Return the result of a job that must not start because its commit is from a fork and was rejected."""
-        run = None if task.gate else self.replica.runs.get(task.run)
-        request = None if run is None else find_rejection(run, self.replica, self.blobs)
-        return None if request is None else TaskResult("failure", reason=f"its commit was rejected in run {request.id}")
+        request = None if task.gate else self.plans.find_rejection(task)
+        return None if request is None else TaskResult("failure", reason=f"its commit was rejected in run {request}")
 
     def _describe_missing_input(self, task: StartTask, blob: Cid, error: TryLater) -> str:
         """Say which file of the submission is missing, and how to get it back."""

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from coterie.ports.blobs import Blobs
-from coterie.sandbox.processes.worker_process import WatchedProcess
+from coterie.ports.tasks import WorkerProcess
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.errors import TryLater, UserError
@@ -26,7 +26,7 @@ NO_PLAN: Final = b"{}"
 SINGLETON_RUN_PREFIX: Final = "duty "
 """The prefix of the run name of a singleton task."""
 
-WorkerLifetime = WatchedProcess | float | None
+WorkerLifetime = WorkerProcess | float | None
 """How long a worker holds a task: while a process lives, for this many seconds after each heartbeat, or forever."""
 
 
@@ -55,7 +55,7 @@ class AssignedTask:
 
     async def watch(self) -> None:
         """Release the task when its worker exits or stops sending heartbeats."""
-        if isinstance(self.lifetime, WatchedProcess):
+        if isinstance(self.lifetime, WorkerProcess):
             await self.lifetime.wait_for_exit()
             self.release(f"its worker, process {self.lifetime.pid}, exited")
         elif self.lifetime is not None:
@@ -195,5 +195,5 @@ class WorkerTasks:
 
 
 def _close(lifetime: WorkerLifetime) -> None:
-    if isinstance(lifetime, WatchedProcess):
+    if isinstance(lifetime, WorkerProcess):
         lifetime.close()

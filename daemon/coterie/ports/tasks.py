@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from coterie_protocols.clock.ops import Artifact, Cache, RunId
@@ -119,3 +119,26 @@ class Logs(Protocol):
         Raise NotFound if the log does not exist.
         """
         ...
+
+
+class PlanReader(Protocol):
+    """Answers the questions about a task that depend on its plan, which the node does not decode."""
+
+    def is_trusted(self, task: StartTask) -> bool:
+        """Return whether a task executes trusted code."""
+        ...
+
+    def find_rejection(self, task: StartTask) -> RunId | None:
+        """Return the run in which the commit of a task, which is from a fork, was rejected."""
+        ...
+
+
+@runtime_checkable
+class WorkerProcess(Protocol):
+    """The process of a worker, which loses its task when it exits."""
+
+    pid: int
+
+    async def wait_for_exit(self) -> None: ...
+
+    def close(self) -> None: ...

@@ -4,14 +4,12 @@ Source: docs.github.com, "Dependency caching reference", "Cache key matching"; a
 """
 
 import hashlib
-import os
 from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
-from coterie_protocols.clock.job_files import Cache
+from coterie_protocols.clock.job_files import Cache, is_same_cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -72,19 +70,6 @@ async def is_cache_available(store: ArtifactStore, target: Cache) -> bool:
 def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
     """Return the cache scopes that a run may read, in order. It saves caches in the first."""
     return get_planned_authority(submission).cache_scopes
-
-
-def is_same_cache(first: Cache, second: Cache) -> bool:
-    """Return whether both caches have the same key, version and scope.
-
-    Content is not compared, because the first cache saved under a key is never replaced.
-    """
-    return (first.key, first.version, first.scope) == (second.key, second.version, second.scope)
-
-
-def mark_used(blob: Path) -> None:
-    """Record the use of a blob. Blobs are immutable, so the modification time serves as the time of last use."""
-    os.utime(blob)
 
 
 def evict_caches(blobs: "Blobs", caches: Iterable[Cache], bytes_max: int) -> frozenset[Cid]:

@@ -11,10 +11,11 @@ from coterie.runner.runs.workflow_instance import RunValues
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Placement, RunFacts
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.task_specs import build_run_facts
 
 CACHED_MAX: Final = 16

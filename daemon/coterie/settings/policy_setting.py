@@ -21,11 +21,11 @@ from pydantic_settings import NoDecode
 
 from coterie.settings.settings_fields import Integer, Size, build_map_parser
 from coterie_protocols.encoding import encode
+from coterie_protocols.names import IMAGE_PREFIX
 from coterie_protocols.policy import PATTERNS_MAX, POLICY_BYTES_MAX, Policy, policy_to_value
 from coterie_protocols.priority_queue import QUEUE_MAX
 from coterie_protocols.scheduling.settings import QUEUED_MAX
 from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.tags import TAGS, suggest_tag
 
 NAME_CHARS_MAX: Final = 256

@@ -216,3 +216,8 @@ def _get_installed_version() -> str:
     from importlib.metadata import version  # lazy: the import takes longer than many jobs
 
     return version("coterie")
+
+
+def mark_used(blob: Path) -> None:
+    """Record the use of a blob. Blobs are immutable, so the modification time serves as the time of last use."""
+    os.utime(blob)

@@ -34,3 +34,11 @@ class Cache:
     scope: str
     blob: Cid
     size_bytes: int
+
+
+def is_same_cache(first: Cache, second: Cache) -> bool:
+    """Return whether both caches have the same key, version and scope.
+
+    Content is not compared, because the first cache saved under a key is never replaced.
+    """
+    return (first.key, first.version, first.scope) == (second.key, second.version, second.scope)

@@ -5,9 +5,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from coterie_protocols.names import IMAGE_PREFIX
+
 _REPOSITORY: Final = re.compile(r"(?P<owner>[^/\\@]+)[/\\](?P<name>[^/\\@]+)(?P<path>[/\\][^@]+)?@(?P<ref>[^@]+)")
 _SERVER: Final = re.compile(r"(https?)://([A-Za-z0-9][A-Za-z0-9.-]*(?::[0-9]{1,5})?)/")
-IMAGE_PREFIX: Final = "docker://"
 SELF_PREFIX: Final = "$/"
 
 

@@ -5,9 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie_protocols.names import CONTAINERS_LABEL, GROUP_CHARS_MAX, LABELS_MAX, PENDING_MAX
+from coterie_protocols.names import CONTAINERS_LABEL, GROUP_CHARS_MAX, IMAGE_PREFIX, LABELS_MAX, PENDING_MAX
 from coterie_protocols.workflow import availability
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.diagnostics import Diagnostics
 from coterie_protocols.workflow.expressions.template import OPEN
 from coterie_protocols.workflow.expressions.values import format_unexpected, to_boolean, to_text

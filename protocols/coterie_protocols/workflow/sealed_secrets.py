@@ -16,7 +16,7 @@ from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, SealedBox
 from nacl.secret import SecretBox
 
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage, NotARecipient, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import PeerId, SigningKey, derive_encryption_key
 
@@ -29,12 +29,6 @@ PADDED_TO_BYTES: Final = 1024
 SCOPES_MAX: Final = 1024
 NAMES_MAX: Final = 1024
 RECIPIENTS_MAX: Final = 16_384
-
-
-class NotARecipient(UserError):
-    """The run's secrets are not sealed for this peer, because it joined later or is not allowed to run jobs."""
-
-    code = "not-a-recipient"
 
 
 def seal(

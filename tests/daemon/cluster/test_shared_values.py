@@ -29,7 +29,7 @@ from coterie_protocols.clock.ops import Note, RunId
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, UserError
+from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
@@ -41,12 +41,7 @@ from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import (
-    NotARecipient,
-    open_sealed_untrusted,
-    parse_recipients_untrusted,
-    seal,
-)
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted, seal
 from coterie_protocols.workflow.secret_usage import resolve_for_environment
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, VALUE_BYTES_MAX
 from protocols.builders import EventBuilder, key

@@ -17,10 +17,9 @@ from coterie.ports.tasks import LogWriter
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Done, Release, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.errors import NotARecipient, TryLater, UserError
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.stimuli import PeerConnected, TaskEnded, TaskResult
-from coterie_protocols.workflow.sealed_secrets import NotARecipient
 from protocols.builders import key, submit
 from support.peer_harness import MISSING_CID, PeerHarness
 from support.peer_helpers import (

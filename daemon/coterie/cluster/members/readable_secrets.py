@@ -14,10 +14,10 @@ import trio
 from coterie.cluster.members.views import ReadableSecretView
 from coterie.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage
+from coterie_protocols.errors import BadMessage, NotARecipient
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted, parse_recipients_untrusted
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted
 
 BLOBS_READ_MAX: Final = 1_000
 """The number of recent runs to inspect. Reading this many takes a few seconds."""

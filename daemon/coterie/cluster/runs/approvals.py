@@ -71,7 +71,7 @@ class EnvironmentService:
 
 
 def build_environment_view(
-    replica: Replica, repository: str, name: str, rules: EnvironmentRules, *, is_shared: bool = False
+    replica: ReplicaQueries, repository: str, name: str, rules: EnvironmentRules, *, is_shared: bool = False
 ) -> EnvironmentView:
     warnings = tuple(describe_ignored_rules(replica.members, rules, is_shared=is_shared))
     settings = rules.branches, rules.tags, rules.approvers, rules.protected, rules.prevent_self_review

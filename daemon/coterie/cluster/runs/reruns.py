@@ -19,7 +19,7 @@ from coterie.ports.blobs import Blobs
 from coterie.runner.jobs.contexts import build_needs_context
 from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_blobs
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
@@ -33,7 +33,6 @@ from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import (
-    NotARecipient,
     ScopedValues,
     open_sealed_untrusted,
     parse_names_untrusted,

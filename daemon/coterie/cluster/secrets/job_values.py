@@ -16,13 +16,13 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.interface import Node
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
+from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.approval import split_approvers
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environments import accepts_approval
 from coterie_protocols.workflow.job_authority import confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.sealed_secrets import NotARecipient
 from coterie_protocols.workflow.secret_usage import ScopedValues, find_secret_usage
 from coterie_protocols.workflow.shared_values import SharedRecord
 

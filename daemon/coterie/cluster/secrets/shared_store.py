@@ -18,13 +18,13 @@ from coterie.cluster.secrets.namesakes import Namesakes
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.node.interface import Node
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage, NotARecipient, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.policy import Policy, may_run_repository
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, parse_recipients_untrusted
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, parse_recipients_untrusted
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage
 from coterie_protocols.workflow.shared_values import (
     SharedRecord,

@@ -20,7 +20,7 @@ from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotFound, TryLater
+from coterie_protocols.errors import NotARecipient, NotFound, TryLater
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
@@ -29,7 +29,7 @@ from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
 from coterie_protocols.workflow.repository_scope import may_follow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_repository_payload
 from coterie_protocols.workflow.trigger_filters import decide

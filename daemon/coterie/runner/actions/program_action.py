@@ -31,8 +31,8 @@ from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand
 from coterie.sandbox.output_reader import OutputListener
 from coterie.sandbox.untrusted_files import read_guarded
+from coterie_protocols.names import IMAGE_PREFIX
 from coterie_protocols.workflow.action_file import Docker, JavaScript
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.expressions import evaluate_templates, interpolate
 from coterie_protocols.workflow.model import Json
 

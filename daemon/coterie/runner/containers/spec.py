@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import cast
 
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
+from coterie_protocols.names import IMAGE_PREFIX
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import INSERT_KEY
 from coterie_protocols.workflow.model import Container, Json
