@@ -19,7 +19,7 @@ from coterie.engine.executor.state import ExecutionObserver
 from coterie.engine.service.service import ExecutionService, ExecutionsSettings, ExecutionSubmission
 from coterie.engine.service.views import ExecutionView
 from coterie.store.blobs.file_blobs import FileBlobs
-from support.fake_daemon import FakeDaemon, FakeNetworkReporter
+from support.fake_daemon import FakeDaemon, FakeNetworkReporter, build_extensions
 from support.fake_overview import FakeOverview
 from support.fake_triggers import FakeTriggers
 
@@ -123,7 +123,7 @@ async def _serve(
             triggers=TriggerServices(triggers, triggers, triggers, triggers),
             overview=FakeOverview(fake_daemon),
             network_reporter=FakeNetworkReporter(),
-            dashboard=dashboard,
+            extensions=build_extensions(dashboard),
         ),
         incoming_dir=directory / "incoming",
         source_bytes_max=BLOB_BYTES_MAX,

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import trio
 
+from coterie.api.routes.dashboard import add_dashboard_routes
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
 from coterie.api.server import serve
-from coterie.api.services import ApiServices
+from coterie.api.services import ApiExtensions, ApiServices
 from coterie.api.socket_file import open_control_socket
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
@@ -33,6 +34,8 @@ from coterie.cluster.views import (
     VerifyView,
 )
 from coterie.dashboard.dashboard import Dashboard
+from coterie.features.migration.routes import add_migration_routes
+from coterie.features.monitoring.routes import add_notification_routes, check_notifications
 from coterie.network.own_addresses import OwnAddress
 from coterie.network.report import ConnectionsReport, NetworkReport
 from coterie.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
@@ -365,6 +368,20 @@ class FakeNetworkReporter:
         await trio.lowlevel.checkpoint()
 
 
+def build_extensions(dashboard=None, notifier=None, migrations=None) -> ApiExtensions:
+    """Return what the features would add to the API, for those whose service is given."""
+    extensions = ApiExtensions()
+    if dashboard is not None:
+        add_dashboard_routes(extensions.routes, dashboard)
+        extensions.servers.append(dashboard.run)
+    if notifier is not None:
+        add_notification_routes(extensions.routes, notifier)
+        extensions.checks.append(lambda: check_notifications(notifier.status()))
+    if migrations is not None:
+        add_migration_routes(extensions.routes, migrations)
+    return extensions
+
+
 @contextmanager
 def serve_fake_daemon(
     daemon: FakeDaemon,
@@ -398,16 +415,15 @@ def serve_fake_daemon(
                     listener,
                     daemon,
                     ApiServices(
-                        triggers=None if triggers is None else TriggerServices(*[triggers] * 5),
+                        triggers=None if triggers is None else TriggerServices(*[triggers] * 4),
                         discovery=searcher,
                         network_reporter=reporter or FakeNetworkReporter(),
                         blobs=blobs,
                         audit_log=audit_log,
                         tasks=tasks,
                         membership=membership,
-                        dashboard=dashboard,
                         overview=FakeOverview(daemon),
-                        notifications=notifier,
+                        extensions=build_extensions(dashboard, notifier, triggers),
                         disk=disk,
                     ),
                     incoming_dir=incoming,

@@ -23,7 +23,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 '''
 FOOTER = "RunOrExecutionDocument = RunDocument | ExecutionDocument\n"
 RESPONSES = {
-    "coterie.api.routes.dashboard": "DashboardView",
+    "coterie.dashboard.dashboard": "DashboardView",
     "coterie.api.routes.machine": "ServedJobsView",
     "coterie.api.routes.network": "NetworkView TriesView",
     "coterie.api.routes.blobs": "BlobView",

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
+from coterie.forge.migration.audit import Auditor
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.people.comment_commands import CommentCommands
 from coterie.forge.repositories.commit_workflows import RunStarter
@@ -64,6 +65,8 @@ class RepositoryHarness:
             self._settings, starter, fetcher, LocalSingletonTasks(), self._lister, self.environment
         )
         self.people = PersonActions(self.peer.node, self.service, self.node.service.rerun_planner)
+        self.auditor = Auditor(self.service.added_poller)
+        self.service.audit_added = self.auditor.audit_added
         self.service.sync.serve_comments = CommentCommands(self.people).serve
         self._services.append(self.service)
 

@@ -5,7 +5,6 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from coterie.cluster.requests import PathText, StepId
-from coterie.cluster.triggers.migration_views import MigrationStep
 from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.ops import LABELS_MAX, REASON_CHARS_MAX, Role
 from coterie_protocols.scheduling.approval import APPROVERS_MAX
@@ -120,21 +119,6 @@ class AddRepositoryBody(_Body):
     default_permissions: Literal["read", "write"] | None = None
     reuse_results: bool | None = None
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
-
-
-class MigrateRepositoryBody(_Body):
-    """A step of a repository's migration, for the given workflow files or for all that qualify.
-
-    A dry run reports what the step would change on the forge. It still adds the repository and imports its values.
-    With `confirmed`, which lists `chosen` and then `changes` of a dry run, the step fails if it would do anything else.
-    """
-
-    location: PathText
-    token: Annotated[str, Field(max_length=4096, repr=False)] = ""
-    step: MigrationStep = "plan"
-    workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
-    dry_run: bool = False
-    confirmed: Annotated[tuple[PathText, ...], Field(max_length=10_000)] | None = None
 
 
 class AppKeyBody(_Body):

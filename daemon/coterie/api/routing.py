@@ -1,6 +1,6 @@
 """Declares routes, each with the audiences that may call it. An audience that a route does not name is denied."""
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
 from functools import cache, wraps
@@ -113,6 +113,9 @@ class Routes:
 
     def delete(self, path: str, *audiences: Audience, **options: Any) -> Callable[[Handler], Handler]:
         return self.add("DELETE", path, *audiences, **options)
+
+    def extend(self, routes: Iterable[Route]) -> None:
+        self._routes += routes
 
     def find(self, audience: Audience, method: str, path: str) -> tuple[Route, dict[str, str]] | None:
         """Return the route that would serve a request, and the parameters in its path, if `audience` may call it."""

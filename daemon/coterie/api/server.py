@@ -69,10 +69,8 @@ async def serve(
     uploads.clear()
     api = create_api(daemon, services, uploads, version)
     async with trio.open_nursery() as nursery:
-        if services.dashboard is not None:
-            nursery.start_soon(services.dashboard.run, api)
-        if services.serve_web is not None:
-            nursery.start_soon(services.serve_web, api)
+        for server in services.extensions.servers:
+            nursery.start_soon(server, api)
         await ControlServer(api.app, has_group, services.shells).run(_wrap_listener(listener))
 
 

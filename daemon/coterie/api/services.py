@@ -1,11 +1,11 @@
 """The optional services that the API exposes in addition to `Daemon`."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
 
-from coterie.api.routes.dashboard import DashboardService
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
-from coterie.api.routing import Api
+from coterie.api.routes.secrets import ApproverResolver
+from coterie.api.routing import Api, Routes
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.members.membership import MembershipService
@@ -17,11 +17,24 @@ from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
-from coterie.forge.people.actions import PersonActions
-from coterie.monitoring.notifications.views import NotificationsApi
-from coterie.oidc.service import OidcService
+from coterie.monitoring.health_checks import CheckView
 from coterie.retention.disk import DiskService
 from coterie.settings.reloader import SettingsReloader
+
+Server = Callable[[Api], Awaitable[None]]
+"""Serves the API to another audience until cancelled."""
+Check = Callable[[], Iterable[CheckView]]
+
+
+@dataclass(slots=True, kw_only=True)
+class ApiExtensions:
+    """What features add to the API."""
+
+    routes: Routes = field(default_factory=Routes)
+    servers: list[Server] = field(default_factory=list[Server])
+    checks: list[Check] = field(default_factory=list[Check])
+    """The health checks that `coterie doctor` and the dashboard show in addition to their own."""
+    resolve_approvers: ApproverResolver | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,18 +49,11 @@ class ApiServices:
     audit_log: JobAuditLog | None = None
     tasks: TaskService | None = None
     discovered_runs: DiscoveredRuns | None = None
-    dashboard: DashboardService | None = None
     overview: OverviewQueries | None = None
-    notifications: NotificationsApi | None = None
     membership: MembershipService | None = None
     disk: DiskService | None = None
     settings: SettingsReloader | None = None
-    oidc: OidcService | None = None
     run_links: RunLinks | None = None
-    serve_web: Callable[[Api], Awaitable[None]] | None = None
-    """Serves run links and sign-in until cancelled, given the API."""
-    may_sign_in: Callable[[], bool] | None = None
-    """Returns whether this machine may sign people in. None if sign-in is not configured."""
+    extensions: ApiExtensions = field(default_factory=ApiExtensions)
     shells: ShellTunnels | None = None
     shared_values: SharedValueService | None = None
-    people: PersonActions | None = None

@@ -12,10 +12,8 @@ from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
 from coterie.app.live_settings import subscribe_jobs, subscribe_retention
-from coterie.app.notifications import ReloadableNotifications
 from coterie.app.peer_settings import build_retention_limits
 from coterie.app.runner_settings import build_isolation_view, build_runner_settings
-from coterie.app.web_server import build_web_server
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.debugging.paused_jobs import PausedJobs
@@ -41,37 +39,17 @@ from coterie.cluster.triggers.followers import find_privileged_follower
 from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.dashboard.dashboard import Dashboard
-from coterie.dashboard.web.routes import Backend
+from coterie.features.host import Extensions, FeatureHost
 from coterie.forge.app_key import AppKey, read_app_key
 from coterie.forge.app_key_sharing import AppKeySharing, find_given_key
-from coterie.forge.migration.service import MigrationService
-from coterie.forge.people.actions import PersonActions
-from coterie.forge.people.comment_commands import CommentCommands
-from coterie.forge.relay.handshake import RELAY_SERVICE
-from coterie.forge.relay.issuer import RelayTokenIssuer
-from coterie.forge.relay.server import RelayServer
 from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
 from coterie.forge.repositories.commit_workflows import RunStarter
-from coterie.forge.runners.runner_queues import RunnerQueues
 from coterie.forge.status import ForgeStatus
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
-from coterie.monitoring.alert_metrics import AlertMetrics, DiskMetrics
-from coterie.monitoring.metrics_server import MetricsServer, read_token
-from coterie.monitoring.notifications.pull_request_comments import PullRequestCommenter
-from coterie.monitoring.notifications.service import NotificationService
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
-from coterie.monitoring.pings.service import PingService
 from coterie.network.adapter import Libp2pNetwork
-from coterie.oidc.claims import ClaimResolver
-from coterie.oidc.issuer import IdentityIssuer
-from coterie.oidc.keys import KeyFile
-from coterie.oidc.read_barrier import HEADS_SERVICE, ReadBarrier
-from coterie.oidc.service import KEY_FILE, OidcService
-from coterie.oidc.signer import SIGNER_SERVICE, Signer
 from coterie.peer.blob_copies import COPY_SERVICE, build_copier
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.metrics import ReachabilityMetrics
@@ -111,12 +89,12 @@ def build_services(
     reloader: SettingsReloader,
 ) -> RunningServices:
     """Build the services. Raise UserError if a file named in the settings is unusable."""
-    peer = components.peer
+    peer, node = components.peer, components.peer.node
     blob_fetcher = BlobFetcher(
         components.blobs,
         network,
-        lambda: tuple(peer.replica.members),
-        peer.node.members.is_alive,
+        lambda: tuple(node.members),
+        node.members.is_alive,
         components.quotas,
         components.source_chunks,
         components.downloads,
@@ -124,114 +102,102 @@ def build_services(
     inventory = _build_inventory(settings, components)
     collector = _build_collector(settings, components, inventory)
     subscribe_retention(reloader, components, collector)
-    dashboard = Dashboard(settings.dashboard.address, settings.dashboard.enabled, settings.dashboard.hosts)
+    extensions = Extensions()
     daemon = _build_service(
-        settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, dashboard
+        settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, extensions
     )
     singleton_tasks = ClusterSingletonTasks(peer, components.blobs)
-    links = RunLinks(peer.node, key, settings.run_links.url)
-    details = RunDetails(peer.replica.runs, components.blobs, blob_fetcher, links.get_url)
-    explainer = ChangeSummarizer(daemon, peer.replica.members.get_name, details)
-    commenter = PullRequestCommenter(peer.replica, explainer, settings.pull_request_comments, links.get_base_url)
-    reloader.subscribe(
-        ("pull_request_comments",), lambda changed: setattr(commenter, "mode", changed.pull_request_comments)
-    )
+    links = RunLinks(node, key, settings.run_links.url)
     app = _read_app_key(settings, peer, key)
-    runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
-    queues = RunnerQueues(runner_configs, peer.node, daemon.submitter, singleton_tasks, settings.name, app=app)
-    copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
+    copier = build_copier(node, network.streams, network.connected, blob_fetcher)
     network.streams.register(COPY_SERVICE, copier.handle_stream)
-    registered = WorkflowRegistry(peer.node, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
-    automatic = AutomaticSubmitter(peer.node, copier.copy)
-    starter = RunStarter(peer.node, registered, automatic, components.blobs, settings.data_dir / "commits")
+    registered = WorkflowRegistry(node, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
+    automatic = AutomaticSubmitter(node, copier.copy)
+    starter = RunStarter(node, registered, automatic, components.blobs, settings.data_dir / "commits")
     repositories = RepositoryService(_build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks)
-    people = PersonActions(peer.node, repositories, daemon.rerun_planner)
-    repositories.sync.serve_comments = CommentCommands(people).serve
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
-    manual = ManualTriggers(peer.node, registered, components.blobs, key, repositories.dispatcher)
+    manual = ManualTriggers(node, registered, components.blobs, key, repositories.dispatcher)
+    older_releases = OldReleaseTracker(node, components.store)
+    shared_store = SharedStore(node, key)
+    tasks = TaskService(peer, components.blobs, blob_fetcher)
+    job_api = JobApiServer(tasks, lambda: components.submitters.policy)
+    audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
+    paused_jobs = PausedJobs(node, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
+    job_values, overview = JobValueResolver(shared_store, node), OverviewService(daemon)
+    sharing = SharedValueService(node, shared_store, daemon.values, unix_ms, repositories.watcher.get_bound_names)
+    FeatureHost(
+        extensions=extensions,
+        settings=settings,
+        reloader=reloader,
+        node=node,
+        key=key,
+        blobs=components.blobs,
+        blob_fetcher=blob_fetcher,
+        streams=network.streams,
+        singleton_tasks=singleton_tasks,
+        inventory=inventory,
+        daemon=daemon,
+        overview=overview,
+        submitter=daemon.submitter,
+        reruns=daemon.rerun_planner,
+        registry=registered,
+        links=links,
+        shared_values=sharing,
+        jobs=components.jobs,
+        job_values=job_values,
+        plans=RunPlanCache(components.blobs),
+        repositories=repositories,
+        app_key=app,
+    ).install_features()
+    for metrics in (ReachabilityMetrics(network.report), *extensions.metrics):
+        peer.metrics.register(metrics)
     reported_owners = settings.github.owners if settings.github.report else ()
-    reporting_settings = ReportingSettings(reported_owners, app, settings.github.commit_comments)
     reporting = CommitReportingService(
-        reporting_settings,
-        peer.node,
+        ReportingSettings(reported_owners, app, settings.github.commit_comments),
+        node,
         daemon,
         singleton_tasks,
         repositories.find_access,
         get_run_url=links.get_url,
-        update_comment=commenter.update,
-        quotes_output=commenter.may_quote_logs,
+        update_comment=extensions.update_pull_request_comment,
+        quotes_output=extensions.may_quote_logs,
         budgets=repositories.clients.budgets,
     )
     repositories.commands.on_access = reporting.retry_now
-    plans, relay_dir = RunPlanCache(components.blobs), settings.data_dir / "relay"
-    relay = RelayServer(peer.node, plans, blob_fetcher, repositories.find_access, relay_dir, app, reporting.budgets)
-    network.streams.register(RELAY_SERVICE, relay.handle_stream)
-    notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
-    coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms, partial(find_outages, peer.node))
-    for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
-        peer.metrics.register(metrics)
-    older_releases = OldReleaseTracker(peer.node, components.store)
-    shared_store = SharedStore(peer.replica, key)
-    tasks = TaskService(peer, components.blobs, blob_fetcher)
-    job_api = JobApiServer(tasks, lambda: components.submitters.policy)
-    audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
-    paused_jobs = PausedJobs(peer.node, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
-    job_values, signing_keys = JobValueResolver(shared_store, peer.node), KeyFile(settings.data_dir / KEY_FILE)
-    barrier = ReadBarrier(peer.node, network.streams)
-    network.streams.register(HEADS_SERVICE, barrier.handle_stream)
-    claims = ClaimResolver(peer.replica, components.blobs, components.jobs, job_values)
-    signer = Signer(peer.node, signing_keys, barrier, claims, relay.plans, blob_fetcher, unix_ms)
-    network.streams.register(SIGNER_SERVICE, signer.handle_stream)
-    find_follower = partial(find_privileged_follower, registered, components.blobs, peer.replica)
+    find_follower = partial(find_privileged_follower, registered, components.blobs, node)
     task_services = TaskServices(
         job_values.resolve_when_readable,
         paused_jobs.create_debugger,
         job_api,
-        IdentityIssuer(RelayTokenIssuer(relay, network.streams), signer, network.streams),
-        lambda task: name_requesters(peer.replica, task.run, read_trigger(components.blobs, task.plan, task.event)),
-        ResultFinder(peer.replica, blob_fetcher, unix_ms, find_follower).open,
-        peer.replica.members.get_name,
+        extensions.job_tokens,
+        lambda task: name_requesters(node, task.run, read_trigger(components.blobs, task.plan, task.event)),
+        ResultFinder(node, blob_fetcher, unix_ms, find_follower).open,
+        node.members.get_name,
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
     network.streams.register(SHELL_SERVICE, shells.handle_stream)
-    sharing = SharedValueService(peer.node, shared_store, daemon.values, unix_ms, repositories.watcher.get_bound_names)
-    migrations = MigrationService(repositories.commands, sharing, repositories.auditor)
-    forge_status = ForgeStatus(repositories, reporting, queues)
-    overview, web = OverviewService(daemon), settings.run_links
-    backend = Backend(peer.replica, daemon, overview, links, registered, repositories, people, web.sign_in is not None)
+    forge_status = ForgeStatus(repositories, reporting, extensions.list_runner_queues)
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(
-            registered,
-            manual,
-            repositories,
-            forge_status,
-            migrations,
-            AppKeySharing(peer.node, app),
-            partial(find_outages, peer.node),
+            registered, manual, repositories, forge_status, AppKeySharing(node, app), partial(find_outages, node)
         ),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,
         audit_log=audit_log,
         tasks=tasks,
-        discovered_runs=DiscoveredRuns(settings.policy.allow, peer.node, components.blobs, daemon.submitter),
+        discovered_runs=DiscoveredRuns(settings.policy.allow, node, components.blobs, daemon.submitter),
         disk=DiskService(settings.data_dir, inventory, collector),
         overview=overview,
         membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
-        notifications=notifications,
         settings=reloader,
-        dashboard=dashboard,
         run_links=links,
-        serve_web=build_web_server(web, backend).run if web.url else None,
-        may_sign_in=(lambda: peer.replica.members.may_vouch(peer.replica.me)) if web.sign_in else None,
-        oidc=OidcService(peer.node, signing_keys, barrier, unix_ms),
         shells=shells,
         shared_values=sharing,
-        people=people,
+        extensions=extensions,
     )
-    port = _build_metrics_port(settings, daemon)
     # After a failure in the main loop, the replica may be ahead of its store, so the daemon must stop.
     essential: list[BackgroundTask] = [
         components.checks.run,
@@ -243,19 +209,16 @@ def build_services(
         _build_spare_preparer(components, collector).run,
         job_api.run,
         paused_jobs.run,
-        partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
+        partial(components.quotas.report_changes, peer.deliver, node.members.get_name),
         older_releases.run,
-        SecretResealer(peer.node, components.blobs, key).run,
-        partial(shared_store.reseal_forever, peer.node),
+        SecretResealer(node, components.blobs, key).run,
+        partial(shared_store.reseal_forever, node),
         repositories.run,
-        repositories.auditor.run,
-        queues.run,
-        notifications.run,
         links.publish_url,
         reloader.run,
         *subscribe_jobs(reloader, components, daemon, audit_log),
         reporting.run,
-        *([port.run] if port is not None else ()),
+        *extensions.tasks,
     ]
     return RunningServices(daemon, services, [*essential, *(partial(keep_running, task) for task in restartable)])
 
@@ -272,16 +235,6 @@ def _build_repository_settings(settings: Settings, app: AppKey | None) -> Reposi
         webhook=github.webhook,
         app=app,
     )
-
-
-def _build_notifications(
-    peer: Peer, summarizer: ChangeSummarizer, singleton_tasks: ClusterSingletonTasks, settings: Settings
-) -> tuple[NotificationService, PingService]:
-    pings = PingService(
-        settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), peer.node, summarizer
-    )
-    targets = [entry.to_target() for entry in settings.notify]
-    return NotificationService(targets, peer.node, summarizer, singleton_tasks, pings=pings.status), pings
 
 
 def _build_shared_blobs(
@@ -336,17 +289,6 @@ def _build_collector(settings: Settings, components: DaemonComponents, inventory
     )
 
 
-def _build_metrics_port(settings: Settings, service: DaemonService) -> MetricsServer | None:
-    """Build the metrics endpoint, if configured. Raise UserError if its token or certificate is unusable."""
-    config = settings.metrics
-    if not config.address:
-        return None
-    token = read_token(config.token_file, settings.data_dir)
-    port = MetricsServer(config.address, token, service.render_metrics, config.certificate, config.key)
-    port.check()
-    return port
-
-
 def _read_app_key(settings: Settings, peer: Peer, key: SigningKey) -> AppKey | None:
     """Load the GitHub App's key. An unusable file raises UserError only if a setting asks for reports or job tokens.
 
@@ -372,7 +314,7 @@ def _build_service(
     blob_fetcher: BlobFetcher,
     stopping: trio.Event,
     legacy_bytes: Callable[[], int],
-    dashboard: Dashboard,
+    extensions: Extensions,
 ) -> DaemonService:
     secret_store = ValueStores.in_directory(settings.data_dir, unix_ms)
     actions = build_runner_settings(settings).actions
@@ -403,5 +345,5 @@ def _build_service(
         isolation=build_isolation_view(components.machine.isolation, components.machine.strict, settings.slots),
         get_legacy_bytes=legacy_bytes,
         uploads=components.uploads,
-        get_dashboard_address=lambda: dashboard.address,
+        get_dashboard_address=lambda: extensions.get_dashboard_address(),
     )

@@ -1,10 +1,11 @@
 """Click groups. `LazyGroup` imports a command only when it is used, to keep startup fast."""
 
-import importlib
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
+
+from coterie.features import list_feature_commands, load_target
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -22,8 +23,12 @@ class LazyGroup(click.Group):
         """`synonyms` maps names that are not commands of this group to the command to suggest instead."""
         super().__init__(*args, **kwargs)
         self.synonyms = synonyms or {}
-        self.sections = sections
-        self.entries: Commands = {name: entry for commands in sections.values() for name, entry in commands.items()}
+        self.sections = {heading: dict(commands) for heading, commands in sections.items()}
+        for added in list_feature_commands(self.name or ""):
+            self.sections.setdefault(added.section, {})[added.name] = (added.target, added.summary)
+        self.entries: Commands = {
+            name: entry for commands in self.sections.values() for name, entry in commands.items()
+        }
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in help order."""
@@ -33,8 +38,7 @@ class LazyGroup(click.Group):
         """Import and return the command, or return None if it is unknown."""
         if cmd_name not in self.entries:
             return None
-        module, _, attribute = self.entries[cmd_name][0].partition(":")
-        command: click.Command = getattr(importlib.import_module(module), attribute)
+        command: click.Command = load_target(self.entries[cmd_name][0])
         return command
 
     def resolve_command(
@@ -80,6 +84,11 @@ class LazyGroup(click.Group):
 
 class CommandGroup(click.Group):
     """A group that lists the full first sentence of each command's help, which click would truncate."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for added in list_feature_commands(self.name or ""):
+            self.add_command(load_target(added.target), added.name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):

@@ -41,7 +41,6 @@ COMMANDS = {
             "coterie.cli.cluster.environment:environment",
             "Manage branch and approval rules for deployment environments.",
         ),
-        "oidc": ("coterie.cli.cluster.oidc:oidc", "Let jobs log in to Vault and to clouds without stored keys."),
         "blob": ("coterie.cli.cluster.blob:blob", "Store and fetch files by CID."),
         "repository": (
             "coterie.cli.forge.repository:repository",
@@ -51,7 +50,6 @@ COMMANDS = {
             "coterie.cli.forge.group:github",
             "Run workflows and queued jobs from GitHub, Gitea and Forgejo.",
         ),
-        "mcp": ("coterie.agents.command:mcp", "Let an agent run workflows and read their results."),
     },
     "This machine and its coterie": {
         "init": ("coterie.cli.cluster.init:init", "Create a coterie with this machine as its admin."),
@@ -61,10 +59,6 @@ COMMANDS = {
         "down": ("coterie.cli.admin.up:down", "Stop the daemon gracefully."),
         "status": ("coterie.cli.cluster.status:status", "Show the status of the daemon."),
         "top": ("coterie.cli.cluster.top:top", "Show a live view of machines, running jobs and the queue."),
-        "dashboard": (
-            "coterie.cli.cluster.dashboard:dashboard",
-            "Open the web dashboard of runs, failures and queued jobs.",
-        ),
         "invite": ("coterie.cli.cluster.peer:invite", "Print a token that lets another machine join."),
         "peer": (
             "coterie.cli.cluster.peer:peer",
@@ -81,7 +75,6 @@ COMMANDS = {
             "coterie.cli.admin.policy:policy",
             "Check jobs against this machine's policy, and show the audit log.",
         ),
-        "notify": ("coterie.cli.admin.notify:notify", "List and test the targets of failure notifications."),
         "service": ("coterie.cli.admin.service:service", "Install or remove the daemon's systemd service."),
         "config": ("coterie.cli.admin.config:config", "Print or change settings."),
         "backup": ("coterie.cli.admin.backup:backup", "Back up this machine's key, clock and files to an archive."),

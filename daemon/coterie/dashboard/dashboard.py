@@ -3,15 +3,15 @@
 import errno
 import secrets
 from collections.abc import Sequence
+from dataclasses import dataclass
 from importlib.metadata import version
-from typing import Final
+from typing import Final, Literal
 
 import structlog
 import trio
 
 from coterie.api.connections import ConnectionPool, HttpConnection, HttpServer
 from coterie.api.guard import Application
-from coterie.api.routes.dashboard import DashboardView
 from coterie.api.routing import Api
 from coterie.dashboard.files import StaticFiles
 from coterie.dashboard.guard import ON_AUTHENTICATED, DashboardGuard
@@ -27,8 +27,18 @@ SIGN_IN_TIMEOUT_S: Final = 20.0
 log = structlog.get_logger(__name__)
 
 
+@dataclass(frozen=True, slots=True)
+class DashboardView:
+    """The dashboard's `address`, and a single-use sign-in `url` that is valid for `valid_s` seconds."""
+
+    address: str
+    url: str
+    valid_s: float
+    schema: Literal["coterie.dashboard/1"] = "coterie.dashboard/1"
+
+
 class Dashboard:
-    """The `DashboardService` implementation that listens on `address` (HOST:PORT).
+    """The dashboard, which listens on `address` (HOST:PORT).
 
     Unless `enabled` is set, the port stays closed until `open` is called. `hosts` lists additional accepted host names.
     """

@@ -1,10 +1,10 @@
 """The service behind `coterie github status`."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from coterie.cluster.triggers.polling_views import DiscoveryView
+from coterie.cluster.triggers.polling_views import DiscoveryView, RunnerQueueView
 from coterie.forge.reporting.service import CommitReportingService
-from coterie.forge.runners.runner_queues import RunnerQueues
 from coterie.forge.sync.service import RepositoryService
 
 
@@ -14,8 +14,8 @@ class ForgeStatus:
 
     repositories: RepositoryService
     reporting: CommitReportingService
-    queues: RunnerQueues
+    list_runner_queues: Callable[[], tuple[RunnerQueueView, ...]]
 
     def status(self) -> DiscoveryView:
         view = self.repositories.status()
-        return replace(view, unreported=self.reporting.problems(), runner_queues=self.queues.list_views())
+        return replace(view, unreported=self.reporting.problems(), runner_queues=self.list_runner_queues())

@@ -1,7 +1,7 @@
 """Health checks of a daemon and its coterie, with suggested fixes, for the dashboard and `coterie doctor`."""
 
 import shlex
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
 from typing import Final, Literal
@@ -15,7 +15,6 @@ from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
-from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.path_advice import RELAY_HINT, Member
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict, find_limited_relays
@@ -55,9 +54,8 @@ class HealthChecks:
     daemon: Daemon
     report: Callable[[], NetworkReport] | None = None
     triggers: TriggerServices | None = None
-    notifying: NotificationsApi | None = None
     sharing: SharedValueService | None = None
-    may_sign_in: Callable[[], bool] | None = None
+    feature_checks: Sequence[Callable[[], Iterable[CheckView]]] = ()
 
     def run_checks(self) -> ChecksView:
         return ChecksView(tuple(self._iter_checks()))
@@ -96,13 +94,8 @@ class HealthChecks:
                         "repositories", "warn", message, "follow that advice; it is checked again within an hour"
                     )
         yield from self._check_environments(members)
-        if self.may_sign_in is not None and not self.may_sign_in():
-            message = "nobody can sign in here, because this machine may not vouch for people"
-            yield CheckView(
-                "sign-in", "fail", message, "on an admin, add `vouch` to its roles with `coterie peer role`"
-            )
-        if self.notifying is not None:
-            yield from check_notifications(self.notifying.status())
+        for check in self.feature_checks:
+            yield from check()
         if self.report is not None:
             report, others = self.report(), list_other_members(members)
             yield from check_dht(report)
@@ -308,17 +301,6 @@ def check_repositories(discovery: DiscoveryView, outages: Collection[str] = ()) 
             yield CheckView(
                 "runners", "warn", f"{queue.place} ({queue.label}): {problem}", "run `coterie github status`"
             )
-
-
-def check_notifications(status: NotificationsView) -> Iterator[CheckView]:
-    """Report the notification targets and pings whose delivery failed."""
-    targets: tuple[TargetView | PingView, ...] = (*status.targets, *status.pings)
-    for target in targets:
-        if target.problem:
-            yield CheckView("notifications", "warn", f"{target.target}: {target.problem}", target.hint)
-    if targets and not any(target.problem for target in targets):
-        names = ", ".join(dict.fromkeys(target.target for target in targets))
-        yield CheckView("notifications", "ok", f"sent to {names}")
 
 
 def list_other_members(members: Sequence[MemberView]) -> list[Member]:

@@ -16,7 +16,7 @@ from coterie.ports.network import MemberStreams, Unreachable
 from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 COPY_SERVICE: Final = "copy"
 COPY_S_MAX: Final = 10.0
@@ -77,7 +77,7 @@ class BlobCopier:
 
 
 def build_copier(
-    replica: Replica, streams: MemberStreams, connected: Callable[[], Collection[PeerId]], fetcher: BlobFetcher
+    replica: ReplicaQueries, streams: MemberStreams, connected: Callable[[], Collection[PeerId]], fetcher: BlobFetcher
 ) -> BlobCopier:
     """Return a copier that stores blobs only where they would be replicated anyway."""
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app import services
+from coterie.features.relay import install
 from support.assembly import assemble
 
 
@@ -13,12 +14,12 @@ def test_pollers_the_reporter_and_the_relay_share_write_budgets(
 ) -> None:
     built = {}
 
-    def record(cls: type) -> None:
-        monkeypatch.setattr(services, cls.__name__, lambda *args, **kwargs: built.setdefault(cls, cls(*args, **kwargs)))
+    def record(module: object, cls: type) -> None:
+        monkeypatch.setattr(module, cls.__name__, lambda *args, **kwargs: built.setdefault(cls, cls(*args, **kwargs)))
 
-    classes = services.RepositoryService, services.CommitReportingService, services.RelayServer
-    for cls in classes:
-        record(cls)
+    classes = services.RepositoryService, services.CommitReportingService, install.RelayServer
+    for module, cls in zip((services, services, install), classes, strict=True):
+        record(module, cls)
     assemble(tmp_path)
     repositories, reporting, relay = (built[cls] for cls in classes)
     assert repositories.clients.budgets is reporting.budgets is relay.budgets

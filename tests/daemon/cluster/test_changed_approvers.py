@@ -2,8 +2,6 @@
 
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import httpx
 import pytest
@@ -97,8 +95,7 @@ async def test_rules_that_name_people_are_shared_by_default(
 
     async with team.start(ADMIN) as admin:
         app = FastAPI()
-        people: Any = SimpleNamespace(resolve_approvers=resolve_approvers)
-        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, people)
+        add_environment_routes(routes := Routes(), admin.harness.service, admin.shared, resolve_approvers)
         routes.add_to(app.router)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as client:
             (await client.put("/v1/environments/prod", json=body)).raise_for_status()

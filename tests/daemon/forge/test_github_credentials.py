@@ -84,13 +84,13 @@ async def test_a_replaced_token_ends_the_expiry_warning(tmp_path: Path, github: 
     async with member.start():
         await member.service.add(f"{github.url}/acme/app", "", "", None)
         github.requests.clear()
-        await member.service.auditor.audit_due()
+        await member.auditor.audit_due()
         assert (len(find_alerts(member.peer.node)), github.requests) == (1, [])
         github.tokens = {"new"}
         member.service.clients.environment = environment | {"GH_ENTERPRISE_TOKEN": "new"}
         for _ in range(2):
             await member.poll()
-        await member.service.auditor.audit_due()
+        await member.auditor.audit_due()
         assert find_alerts(member.peer.node) == {}
 
 

@@ -130,7 +130,7 @@ async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPat
     store = SharedStore(harness.replica, harness.node.peer_harness.key)
     sharing = SharedValueService(harness.peer.node, store, harness.node.service.values, unix_ms)
     async with harness.start():
-        yield World(github, harness, MigrationService(harness.service.commands, sharing, harness.service.auditor))
+        yield World(github, harness, MigrationService(harness.service.commands, sharing, harness.auditor))
 
 
 async def test_reviewers_are_imported_and_a_move_enables_comment_commands(world: World) -> None:
@@ -420,7 +420,7 @@ async def test_an_app_from_the_migration_can_change_rules_only_if_one_is_known_t
     world.harness.environment = environment
     world.harness.restart(app=read_app_key(settings.app_id, settings.app_key, unix_ms, settings.app_host))
     service = world.harness.service
-    world.service = MigrationService(service.commands, world.service.sharing, service.auditor)
+    world.service = MigrationService(service.commands, world.service.sharing, world.harness.auditor)
     if not may_write:
         with pytest.raises(UserError, match="cannot change the source"):
             await world.migrate("move")

@@ -33,7 +33,7 @@ async def migrate(world: World, step: str, file: str) -> None:
     harness, node = world.harness, world.harness.node
     store = SharedStore(harness.replica, node.peer_harness.key)
     sharing = SharedValueService(harness.peer.node, store, node.service.values, unix_ms)
-    migration = MigrationService(harness.service.commands, sharing, harness.service.auditor)
+    migration = MigrationService(harness.service.commands, sharing, harness.auditor)
     await migration.migrate(f"{world.github.url}/acme/app", "", step, (file,), is_dry_run=False)
 
 

@@ -1,7 +1,9 @@
 """Tests for the health checks of a daemon and its coterie, and for their suggested fixes."""
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,11 +11,12 @@ from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.value_store import ValueStore
 from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.cluster.triggers.views import RepositoryView, TriggerServices
+from coterie.features.monitoring.routes import check_notifications
+from coterie.features.people.install import check_sign_in
 from coterie.monitoring.health_checks import (
     HealthChecks,
     check_draining,
     check_members,
-    check_notifications,
     check_reachability,
     check_repositories,
     check_time_sync,
@@ -38,7 +41,8 @@ def test_a_healthy_daemon_passes_all_checks() -> None:
 
 @pytest.mark.parametrize("may_vouch", [True, False])
 def test_sign_in_needs_a_member_that_may_vouch(may_vouch: bool) -> None:
-    checks = HealthChecks(FakeDaemon(), may_sign_in=lambda: may_vouch).run_checks().checks
+    replica = Mock(members=Mock(may_vouch=lambda _: may_vouch))
+    checks = HealthChecks(FakeDaemon(), feature_checks=[partial(check_sign_in, replica)]).run_checks().checks
     assert [check.name for check in checks if check.level != "ok"] == ([] if may_vouch else ["sign-in"])
 
 

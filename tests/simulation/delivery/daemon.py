@@ -19,6 +19,7 @@ from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.forge.migration.audit import Auditor
 from coterie.forge.people.actions import PersonActions
 from coterie.forge.people.comment_commands import CommentCommands
 from coterie.forge.repositories import commit_files, dispatch, pushes
@@ -72,6 +73,7 @@ class RepositoryDaemon:
         service = self.service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
         planner = RerunPlanner(key, peer.replica, machine.files, fetcher, values, submitter)
         self.people = PersonActions(peer.node, service, planner)
+        service.audit_added = Auditor(service.added_poller).audit_added
         service.sync.serve_comments = CommentCommands(self.people).serve
         transport = httpx.MockTransport(partial(self.mirror.forge.handle_request, machine.name))
         service.clients.http = httpx.AsyncClient(transport=transport, trust_env=False)

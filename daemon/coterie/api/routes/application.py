@@ -26,18 +26,15 @@ from coterie.api.responses import (
     build_json_response,
 )
 from coterie.api.routes.blobs import BLOBS_PATH, add_blob_routes
-from coterie.api.routes.dashboard import add_dashboard_routes
 from coterie.api.routes.discovered import add_discovered_routes
 from coterie.api.routes.executions import EXECUTIONS_PATH, add_execution_routes
 from coterie.api.routes.machine import (
     add_check_routes,
     add_disk_routes,
-    add_notification_routes,
     add_policy_routes,
 )
 from coterie.api.routes.members import add_member_routes
 from coterie.api.routes.network import add_bootstrap_routes, add_network_routes, build_network_view
-from coterie.api.routes.oidc import add_oidc_routes
 from coterie.api.routes.overview import add_overview_routes
 from coterie.api.routes.run_links import add_run_link_routes
 from coterie.api.routes.secrets import add_environment_routes, add_value_routes
@@ -106,16 +103,12 @@ def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> 
     _add_stream_routes(routes, daemon)
     add_value_routes(routes, daemon, services.shared_values, "secrets")
     add_value_routes(routes, daemon, services.shared_values, "variables")
-    add_environment_routes(routes, daemon, services.shared_values, services.people)
+    add_environment_routes(routes, daemon, services.shared_values, services.extensions.resolve_approvers)
     report = None if services.network_reporter is None else services.network_reporter.report
-    checks = HealthChecks(
-        daemon, report, services.triggers, services.notifications, services.shared_values, services.may_sign_in
-    )
+    checks = HealthChecks(daemon, report, services.triggers, services.shared_values, services.extensions.checks)
     add_check_routes(routes, checks, services.network_reporter)
     if services.executions is not None:
         add_execution_routes(routes, daemon, services.executions, uploads)
-    if services.oidc is not None:
-        add_oidc_routes(routes, services.oidc)
     if services.run_links is not None:
         add_run_link_routes(routes, daemon, services.run_links)
     if services.triggers is not None:
@@ -135,16 +128,13 @@ def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> 
         add_discovered_routes(routes, services.discovered_runs, uploads)
     if services.overview is not None:
         add_overview_routes(routes, services.overview, daemon, services.executions, services.triggers)
-    if services.dashboard is not None:
-        add_dashboard_routes(routes, services.dashboard)
-    if services.notifications is not None:
-        add_notification_routes(routes, services.notifications)
     if services.membership is not None:
         add_member_routes(routes, services.membership)
     if services.disk is not None:
         add_disk_routes(routes, services.disk)
     if services.settings is not None:
         add_settings_routes(routes, daemon, services.settings)
+    routes.extend(services.extensions.routes)
     return routes
 
 

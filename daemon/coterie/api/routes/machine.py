@@ -1,4 +1,4 @@
-"""The routes for this machine: health checks, disk usage, the job audit log and notifications."""
+"""The routes for this machine: health checks, disk usage and the job audit log."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
@@ -10,7 +10,6 @@ from coterie.api.routes.network import NetworkReporter
 from coterie.api.routing import DASHBOARD, Routes
 from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
 from coterie.monitoring.health_checks import ChecksView, HealthChecks
-from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, NotificationTestView
 from coterie.retention.disk import DiskService
 from coterie.retention.views import DiskView, FreeBody, FreedView
 
@@ -60,15 +59,3 @@ def add_policy_routes(routes: Routes, audit_log: JobAuditLog) -> None:
         jobs = await trio.to_thread.run_sync(audit_log.list_recent, since, limit)
         shells = await trio.to_thread.run_sync(audit_log.list_shells, since, limit)
         return ServedJobsView(audit_log.read_start_time(), jobs, shells)
-
-
-def add_notification_routes(routes: Routes, notifier: NotificationsApi) -> None:
-    @routes.get("/v1/notifications", DASHBOARD)
-    async def notifications() -> NotificationsView:
-        """List this machine's notification targets (abbreviated), the member that sends to each, and any problems."""
-        return notifier.status()
-
-    @routes.post("/v1/notifications/test")
-    async def test() -> NotificationTestView:
-        """Send a test message to every target. Responds once each delivery has succeeded or failed."""
-        return await notifier.test()

@@ -5,6 +5,7 @@ changes the shared value if there is one or if its repository was added, and thi
 The rules of an environment are also shared if its secrets are, or if they name people for all repositories.
 """
 
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal
 
 from coterie.api.bodies import EnvironmentBody, ValueBody
@@ -13,11 +14,13 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
-from coterie.forge.people.actions import PersonActions
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.shared_values import SharedKind
+
+ApproverResolver = Callable[[Sequence[str], str], Awaitable[tuple[str, ...]]]
+"""Looks up the people and teams among the approvers of a repository's environment."""
 
 
 def add_value_routes(
@@ -58,7 +61,7 @@ def add_value_routes(
 
 
 def add_environment_routes(
-    routes: Routes, daemon: Daemon, sharing: SharedValueService | None, people: PersonActions | None
+    routes: Routes, daemon: Daemon, sharing: SharedValueService | None, resolve: ApproverResolver | None
 ) -> None:
     @routes.get("/v1/environments")
     async def environments() -> EnvironmentsView:
@@ -69,7 +72,7 @@ def add_environment_routes(
     @routes.put("/v1/environments/{name}")
     async def set_environment(name: str, body: EnvironmentBody) -> EnvironmentView:
         """Replace the rules of an environment. Responds once the change is durable."""
-        approvers = await people.resolve_approvers(body.approvers, body.repository) if people else body.approvers
+        approvers = await resolve(body.approvers, body.repository) if resolve else body.approvers
         environment = EnvironmentView(
             name, body.repository, body.branches, body.tags, approvers, body.protected, body.prevent_self_review
         )

@@ -5,7 +5,6 @@ from coterie.api.routing import DASHBOARD, READER, WRITER, Routes
 from coterie.api.uploads import Uploads
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
 from coterie.cluster.triggers import views
-from coterie.cluster.triggers.migration_views import MigrationOperations, MigrationView
 from coterie.cluster.triggers.polling_views import (
     AppKeyHoldersView,
     AppKeyOperations,
@@ -19,8 +18,6 @@ def add_trigger_routes(routes: Routes, triggers: views.TriggerServices, uploads:
     _add_repository_routes(routes, triggers.repositories)
     if triggers.forge_status is not None:
         _add_forge_routes(routes, triggers.forge_status)
-    if triggers.migrations is not None:
-        _add_migration_routes(routes, triggers.migrations)
     if triggers.app_keys is not None:
         _add_app_key_routes(routes, triggers.app_keys)
 
@@ -96,15 +93,6 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
         """Remove a repository from the coterie, and list the remaining ones."""
         await service.remove(body.repository, is_local=body.local)
         return build_listing()
-
-
-def _add_migration_routes(routes: Routes, migrations: MigrationOperations) -> None:
-    @routes.post("/v1/repositories/migrate")
-    async def migrate(body: bodies.MigrateRepositoryBody) -> MigrationView:
-        """Plan, shadow, move or give back the workflows that a forge's own Actions run."""
-        return await migrations.migrate(
-            body.location, body.token, body.step, body.workflows, is_dry_run=body.dry_run, confirmed=body.confirmed
-        )
 
 
 def _add_app_key_routes(routes: Routes, app_keys: AppKeyOperations) -> None:

@@ -12,9 +12,7 @@ COMMANDS = {
     "Credentials": {
         "app": ("coterie.cli.forge.app:app", "Create a GitHub App for this machine."),
     },
-    "Runners": {
-        "runners": ("coterie.cli.forge.runners:runners", "Provide self-hosted runners on this machine."),
-    },
+    "Runners": {},
     "Compatibility with earlier tools": {
         "p2p-discover": (
             "coterie.p2p.github_commands:p2p_discover",

@@ -6,7 +6,6 @@ from typing import Final
 import click
 
 from coterie.cli.forge.locations import read_token, resolve_location
-from coterie.cli.forge.migrate import migrate
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
@@ -25,9 +24,6 @@ def repository() -> None:
     Pushes, pull requests and releases start the workflows in their commit. Schedules and other automatic triggers are
     read from the default branch and updated when it changes.
     """
-
-
-repository.add_command(migrate)
 
 
 @repository.command("add", epilog="Example:  coterie repository add https://git.example.org/acme/app")

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Literal, Protocol
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
-from coterie.cluster.triggers.migration_views import MigrationOperations
 from coterie.cluster.triggers.polling_views import AppKeyOperations, ForgeStatusProvider
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
@@ -223,7 +222,6 @@ class TriggerServices:
     manual: TriggerOperations
     repositories: RepositoryOperations
     forge_status: ForgeStatusProvider | None = None
-    migrations: MigrationOperations | None = None
     app_keys: AppKeyOperations | None = None
     find_outages: Callable[[], Mapping[str, str]] = dict
     """Returns, by name, why no member can poll or report an added repository."""

@@ -110,6 +110,11 @@ class Auditor:
             self._audited[repository.id] = None, trio.current_time()  # retry after AUDIT_INTERVAL_S_MIN
             log.info("cannot audit a repository", repository=repository.name, reason=error.message)
 
+    async def audit_added(self, repository: Repository) -> list[str]:
+        """Audit a repository that was just added, and return the warnings that are not published."""
+        await self.audit(repository)
+        return await self.probe_statuses(repository)
+
     async def probe_statuses(self, repository: Repository) -> list[str]:
         """Return a warning if this machine's token for GitHub cannot write statuses. The probe counts as a write."""
         added = self.poller.added

@@ -1,7 +1,7 @@
 """The daemon component for repositories: the commands, the three pollers and the webhook."""
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +16,6 @@ from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.app_key import AppKey
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import parse_owner
-from coterie.forge.migration.audit import Auditor
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.repositories.dispatch import Dispatcher
@@ -114,7 +113,8 @@ class RepositoryService:
             "discovered": DiscoveryPoller(self.owner_pollers, self.sync, self._mirrors, settings.job_tokens),
         }
         self.commands = RepositoryCommands(self.added_poller, self.watcher)
-        self.auditor = Auditor(self.added_poller)
+        self.audit_added: Callable[[Repository], Awaitable[list[str]]] | None = None
+        """Inspects a repository that was just added, and returns warnings that the listing lacks."""
         self.dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
         self.refresher = WorkflowRefresher(self.sync, blob_fetcher, self.subscribe, self._list_records)
         secret = environment.get(SECRET_VARIABLE, "")
@@ -201,9 +201,9 @@ class RepositoryService:
             comment_commands=comment_commands,
             reuse_results=reuse_results,
         )
-        await self.auditor.audit(repository)
+        warnings = await self.audit_added(repository) if self.audit_added else []
         view = self._build_view(repository, self._registry.list_files())
-        return replace(view, warnings=(*view.warnings, *await self.auditor.probe_statuses(repository)))
+        return replace(view, warnings=(*view.warnings, *warnings))
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""

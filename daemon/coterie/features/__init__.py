@@ -1,0 +1,67 @@
+"""The features of the daemon, and the list that registers them.
+
+A feature is a package whose `__init__.py` defines `FEATURE`. Every command imports those files, so they name their
+code in strings instead of importing it. The rest of the daemon imports only this module and `host.py`.
+"""
+
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, NamedTuple
+
+FEATURES: tuple[str, ...] = (
+    "coterie.features.relay",
+    "coterie.features.oidc",
+    "coterie.features.migration",
+    "coterie.features.dashboard",
+    "coterie.features.people",
+    "coterie.features.monitoring",
+    "coterie.features.runners",
+    "coterie.features.prediction",
+    "coterie.features.agents",
+)
+"""The packages of all features, in the order of their installation."""
+
+
+class Command(NamedTuple):
+    """A command that a feature adds to `group`. `section` and `summary` are for the help of a `LazyGroup`."""
+
+    name: str
+    target: str
+    summary: str = ""
+    section: str = ""
+    group: str = "coterie"
+
+
+class Feature(NamedTuple):
+    """What a feature adds. Code is named as `module:attribute`, with the module relative to the feature's package."""
+
+    needs: tuple[str, ...] = ()
+    """The packages of the features that it imports or builds on. They must precede it in FEATURES."""
+    install: str = ""
+    """A function that takes a `FeatureHost`, and that the daemon calls once while it starts."""
+    commands: tuple[Command, ...] = ()
+
+
+def iter_features() -> Iterator[tuple[str, Feature]]:
+    """Yield the package and the declaration of each feature."""
+    for position, package in enumerate(FEATURES):
+        feature: Feature = import_module(package).FEATURE
+        if missing := set(feature.needs).difference(FEATURES[:position]):
+            raise ValueError(f"{package} needs {', '.join(sorted(missing))}: list that before it in FEATURES")
+        yield package, feature
+
+
+def list_feature_commands(group: str) -> list[Command]:
+    """Return the commands that features add to a group, with absolute targets."""
+    return [
+        command._replace(target=f"{package}.{command.target}")
+        for package, feature in iter_features()
+        for command in feature.commands
+        if command.group == group
+    ]
+
+
+def load_target(target: str) -> Any:
+    """Import `module:attribute`."""
+    module, _, attribute = target.partition(":")
+    return getattr(import_module(module), attribute)

@@ -1,0 +1,13 @@
+"""Adds the dashboard's server, and the routes that open it."""
+
+from coterie.api.routes.dashboard import add_dashboard_routes
+from coterie.dashboard.dashboard import Dashboard
+from coterie.features.host import FeatureHost
+
+
+def install(host: FeatureHost) -> None:
+    config = host.settings.dashboard
+    dashboard = Dashboard(config.address, config.enabled, config.hosts)
+    host.extensions.servers.append(dashboard.run)
+    host.extensions.get_dashboard_address = lambda: dashboard.address
+    add_dashboard_routes(host.extensions.routes, dashboard)

@@ -1,0 +1,91 @@
+"""What a feature gets from the daemon, and where it adds to the daemon."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from prometheus_client.registry import Collector
+
+from coterie.api.services import ApiExtensions
+from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.runs.links import RunLinks
+from coterie.cluster.runs.reruns import RerunPlanner
+from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.job_values import JobValueResolver
+from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.cluster.triggers.polling_views import RunnerQueueView
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.features import iter_features, load_target
+from coterie.forge.app_key import AppKey
+from coterie.forge.reporting.reporter import CommentUpdater
+from coterie.forge.sync.service import RepositoryService
+from coterie.node.interface import Node
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.ports.blobs import Blobs
+from coterie.ports.network import MemberStreams
+from coterie.ports.relay import TokenIssuer
+from coterie.retention.inventory import Inventory
+from coterie.runner.jobs.job_runner import JobRunner
+from coterie.runner.plans import RunPlanCache
+from coterie.settings.reloader import BackgroundTask, SettingsReloader
+from coterie.settings.settings import Settings
+from coterie_protocols.identity import SigningKey
+
+
+@dataclass(slots=True, kw_only=True)
+class Extensions(ApiExtensions):
+    """What features add to the daemon. Each default is the daemon's behavior without any feature."""
+
+    tasks: list[BackgroundTask] = field(default_factory=list[BackgroundTask])
+    """They run until the daemon stops, and are restarted after an internal error."""
+    metrics: list[Collector] = field(default_factory=list[Collector])
+    job_tokens: TokenIssuer | None = None
+    update_pull_request_comment: CommentUpdater | None = None
+    may_quote_logs: Callable[[str], bool] = lambda _: False
+    """Returns whether the commit statuses of a repository may quote its logs."""
+    list_runner_queues: Callable[[], tuple[RunnerQueueView, ...]] = tuple
+    get_dashboard_address: Callable[[], str] = str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FeatureHost:
+    """The argument of a feature's `install` function, which builds its services and adds them to `extensions`."""
+
+    extensions: Extensions
+    settings: Settings
+    """The settings at the start. `reloader` reports later changes."""
+    reloader: SettingsReloader
+
+    # The node
+    node: Node
+    key: SigningKey
+    blobs: Blobs
+    blob_fetcher: BlobFetcher
+    streams: MemberStreams
+    singleton_tasks: SingletonTasks
+    inventory: Inventory
+
+    # Runs
+    daemon: Daemon
+    overview: OverviewQueries
+    submitter: Submitter
+    reruns: RerunPlanner
+    registry: WorkflowRegistry
+    links: RunLinks
+    shared_values: SharedValueService
+
+    # The jobs on this machine
+    jobs: JobRunner
+    job_values: JobValueResolver
+    plans: RunPlanCache
+
+    # The forge
+    repositories: RepositoryService
+    app_key: AppKey | None
+
+    def install_features(self) -> None:
+        """Install all features. Raise UserError if a file that the settings of one name is unusable."""
+        for package, feature in iter_features():
+            if feature.install:
+                load_target(f"{package}.{feature.install}")(self)

@@ -1,0 +1,14 @@
+"""Starts the audit of added repositories, and adds the route for migrations."""
+
+from coterie.features.host import FeatureHost
+from coterie.features.migration.routes import add_migration_routes
+from coterie.forge.migration.audit import Auditor
+from coterie.forge.migration.service import MigrationService
+
+
+def install(host: FeatureHost) -> None:
+    repositories = host.repositories
+    auditor = Auditor(repositories.added_poller)
+    repositories.audit_added = auditor.audit_added
+    host.extensions.tasks.append(auditor.run)
+    add_migration_routes(host.extensions.routes, MigrationService(repositories.commands, host.shared_values, auditor))

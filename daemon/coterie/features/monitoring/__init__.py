@@ -1,0 +1,15 @@
+"""Notifications, pings, pull request comments, alert metrics and the metrics endpoint."""
+
+from coterie.features import Command, Feature
+
+FEATURE = Feature(
+    install="install:install",
+    commands=(
+        Command(
+            "notify",
+            "command:notify",
+            "List and test the targets of failure notifications.",
+            "This machine and its coterie",
+        ),
+    ),
+)

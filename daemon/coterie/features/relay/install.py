@@ -1,0 +1,21 @@
+"""Serves the relay to members, and gives this machine's jobs their tokens."""
+
+from coterie.features.host import FeatureHost
+from coterie.forge.relay.handshake import RELAY_SERVICE
+from coterie.forge.relay.issuer import RelayTokenIssuer
+from coterie.forge.relay.server import RelayServer
+
+
+def install(host: FeatureHost) -> None:
+    repositories, directory = host.repositories, host.settings.data_dir / "relay"
+    relay = RelayServer(
+        host.node,
+        host.plans,
+        host.blob_fetcher,
+        repositories.find_access,
+        directory,
+        host.app_key,
+        repositories.clients.budgets,
+    )
+    host.streams.register(RELAY_SERVICE, relay.handle_stream)
+    host.extensions.job_tokens = RelayTokenIssuer(relay, host.streams)

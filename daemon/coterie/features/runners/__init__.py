@@ -1,0 +1,16 @@
+"""Self-hosted runners for a forge's job queue, scaled to the number of waiting jobs.
+
+`fleet.py` makes the scaling decisions and does no I/O. The `RunnerBackend` protocol in `ports.py` abstracts where
+runners run.
+"""
+
+from coterie.features import Command, Feature
+
+FEATURE = Feature(
+    install="install:install",
+    commands=(
+        Command(
+            "runners", "command:runners", "Provide self-hosted runners on this machine.", "Runners", group="github"
+        ),
+    ),
+)
