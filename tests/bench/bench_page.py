@@ -19,7 +19,7 @@ from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import make_client, render_config, submit, testnet, wait_until, wait_until_finished
 from coterie.admin.testnet.processes import start_daemon, stop_daemons
 from coterie.client.calls.client import Client
-from coterie.dashboard.files import StaticFiles
+from coterie.features.dashboard.files import StaticFiles
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from support.browser import get_browser

@@ -17,8 +17,8 @@ import yaml
 
 import coterie
 import coterie.p2p
-from coterie.agents.server import build_server
 from coterie.cli.main import coterie as program
+from coterie.features.agents.server import build_server
 from support.assembly import get_complete_api
 
 SETTINGS = Path(__file__).resolve().parents[2] / "config/coterie.yaml"

@@ -14,8 +14,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from coterie.api.routing import LINK, READER, WRITER, Api, Routes
-from coterie.dashboard.guard import DashboardGuard
-from coterie.dashboard.web import routes as web_routes
+from coterie.features.dashboard.guard import DashboardGuard
+from coterie.features.people.web import routes as web_routes
 from coterie_protocols.errors import NotFound
 from support.assembly import get_all_routes, get_complete_api
 

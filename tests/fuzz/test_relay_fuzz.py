@@ -16,13 +16,19 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coterie.features.relay.connection import RelayConnection
+from coterie.features.relay.git.git_protocol import (
+    FLUSH,
+    encode_line,
+    encode_push_request,
+    encode_report,
+    read_push_request,
+)
+from coterie.features.relay.git.lfs_relay import parse_batch_request
+from coterie.features.relay.git.ref_names import is_valid_ref
+from coterie.features.relay.grant import Grant, RelayError
+from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.hosts import parse_host
-from coterie.forge.relay.connection import RelayConnection
-from coterie.forge.relay.git_protocol import FLUSH, encode_line, encode_push_request, encode_report, read_push_request
-from coterie.forge.relay.grant import Grant, RelayError
-from coterie.forge.relay.lfs_relay import parse_batch_request
-from coterie.forge.relay.ref_names import is_valid_ref
-from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.scheduling.repositories import Repository

@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 import trio
 
-from coterie.forge.people import comment_commands
+from coterie.features.people import comment_commands
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.node.interface import Node

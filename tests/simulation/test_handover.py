@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from coterie.cluster.workflow_modes import write_modes
-from coterie.forge.migration.catch_up import CatchUp
-from coterie.forge.migration.handover import Handover
-from coterie.forge.migration.state import fetch_state
+from coterie.features.migration.catch_up import CatchUp
+from coterie.features.migration.handover import Handover
+from coterie.features.migration.state import fetch_state
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.errors import TryLater, UserError

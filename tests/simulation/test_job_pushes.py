@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 import trio
 
-from coterie.forge.migration.handover import Handover
-from coterie.forge.relay import loops
-from coterie.forge.relay.grant import RelayError
+from coterie.features.migration.handover import Handover
+from coterie.features.relay import loops
+from coterie.features.relay.grant import RelayError
 from coterie.forge.repositories import job_pushes, repository_sync
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.system.wall_clock import format_rfc3339

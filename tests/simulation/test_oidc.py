@@ -10,10 +10,10 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.oidc.keys import KeyFile
-from coterie.oidc.read_barrier import ReadBarrier
-from coterie.oidc.service import OidcService
-from coterie.oidc.signer import TOKEN_S, SigningReply, SigningRequest
+from coterie.features.oidc.keys import KeyFile
+from coterie.features.oidc.read_barrier import ReadBarrier
+from coterie.features.oidc.service import OidcService
+from coterie.features.oidc.signer import TOKEN_S, SigningReply, SigningRequest
 from coterie.ports.network import Unreachable
 from coterie_protocols.errors import TryLater
 from simulation.faults import Fault, Partition, Pause

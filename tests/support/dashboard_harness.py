@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from coterie.app.init_and_join import init_coterie
 from coterie.client.calls.client import Client
-from coterie.dashboard.dashboard import Dashboard
+from coterie.features.dashboard.dashboard import Dashboard
 from support.browser import Browser
 from support.executions_harness import serve_executions
 from support.fake_daemon import FakeDaemon

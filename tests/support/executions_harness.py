@@ -14,10 +14,10 @@ from coterie.api.server import serve
 from coterie.api.services import ApiServices
 from coterie.api.socket_file import open_control_socket
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.dashboard.dashboard import Dashboard
 from coterie.engine.executor.state import ExecutionObserver
 from coterie.engine.service.service import ExecutionService, ExecutionsSettings, ExecutionSubmission
 from coterie.engine.service.views import ExecutionView
+from coterie.features.dashboard.dashboard import Dashboard
 from coterie.store.blobs.file_blobs import FileBlobs
 from support.fake_daemon import FakeDaemon, FakeNetworkReporter, build_extensions
 from support.fake_overview import FakeOverview

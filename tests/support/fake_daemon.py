@@ -9,7 +9,6 @@ from pathlib import Path
 
 import trio
 
-from coterie.api.routes.dashboard import add_dashboard_routes
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
 from coterie.api.server import serve
 from coterie.api.services import ApiExtensions, ApiServices
@@ -33,7 +32,8 @@ from coterie.cluster.views import (
     ValueView,
     VerifyView,
 )
-from coterie.dashboard.dashboard import Dashboard
+from coterie.features.dashboard.dashboard import Dashboard
+from coterie.features.dashboard.routes import add_dashboard_routes
 from coterie.features.migration.routes import add_migration_routes
 from coterie.features.monitoring.routes import add_notification_routes, check_notifications
 from coterie.network.own_addresses import OwnAddress

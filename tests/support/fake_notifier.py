@@ -1,6 +1,6 @@
 """A fake notification service for testing the notification commands."""
 
-from coterie.monitoring.notifications.views import (
+from coterie.features.monitoring.notifications.views import (
     AnswerView,
     NotificationsView,
     NotificationTestView,

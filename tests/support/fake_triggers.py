@@ -4,13 +4,6 @@ from dataclasses import replace
 from pathlib import Path
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
-from coterie.cluster.triggers.migration_views import (
-    ComparisonView,
-    MigratedWorkflowView,
-    MigrationView,
-    MissingSecretView,
-    RequiredCheckView,
-)
 from coterie.cluster.triggers.polling_views import (
     DiscoveryView,
     DueView,
@@ -26,6 +19,13 @@ from coterie.cluster.triggers.views import (
     RegistrationView,
     RepositoryView,
     ScheduleView,
+)
+from coterie.features.migration.views import (
+    ComparisonView,
+    MigratedWorkflowView,
+    MigrationView,
+    MissingSecretView,
+    RequiredCheckView,
 )
 from coterie_protocols.errors import NotFound
 

@@ -23,7 +23,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 '''
 FOOTER = "RunOrExecutionDocument = RunDocument | ExecutionDocument\n"
 RESPONSES = {
-    "coterie.dashboard.dashboard": "DashboardView",
+    "coterie.features.dashboard.dashboard": "DashboardView",
     "coterie.api.routes.machine": "ServedJobsView",
     "coterie.api.routes.network": "NetworkView TriesView",
     "coterie.api.routes.blobs": "BlobView",
@@ -34,15 +34,15 @@ RESPONSES = {
     "coterie.cluster.overview.insights.views": "HistoriesView DeploymentsView PendingDeploymentsView TimingsView",
     "coterie.cluster.overview.views": "RunRowsView",
     "coterie.cluster.tasks.views": "TasksView",
-    "coterie.cluster.triggers.migration_views": "MigrationView",
+    "coterie.features.migration.views": "MigrationView",
     "coterie.cluster.triggers.polling_views": "AppKeyHoldersView DiscoveryView",
     "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",
     "coterie.cluster.views": "RunsView RunStepsView ArtifactsView ClockView StatusView VerifyView "
     "CopiesView ValuesView EnvironmentsView",
     "coterie.engine.service.views": "ExecutionView StepsView ExplanationView MetricsView",
-    "coterie.monitoring.health_checks": "ChecksView",
-    "coterie.monitoring.notifications.views": "NotificationsView NotificationTestView",
-    "coterie.oidc.service": "OidcView",
+    "coterie.cluster.health_checks": "ChecksView",
+    "coterie.features.monitoring.notifications.views": "NotificationsView NotificationTestView",
+    "coterie.features.oidc.service": "OidcView",
     "coterie.retention.views": "DiskView FreedView KeptRunView",
 }
 """The views that clients read, by module. The views nested in them are included automatically."""

@@ -15,10 +15,10 @@ from coterie.cluster.runs.submission import plan_submission
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.run_values import RunValues
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.oidc.claims import ClaimResolver
-from coterie.oidc.keys import KeyFile
-from coterie.oidc.read_barrier import ReadBarrier
-from coterie.oidc.signer import Signer
+from coterie.features.oidc.claims import ClaimResolver
+from coterie.features.oidc.keys import KeyFile
+from coterie.features.oidc.read_barrier import ReadBarrier
+from coterie.features.oidc.signer import Signer
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs

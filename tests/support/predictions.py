@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.local.prediction.machine import Machine
-from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles
+from coterie.features.prediction.machine import Machine
+from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles
 from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.sandbox.isolation.isolation import Confinement, Isolation
 from coterie_protocols.workflow.model import Submission

@@ -11,13 +11,13 @@ from pathlib import Path
 import httpx
 import trio
 
+from coterie.features.relay.connection import RelayConnection
+from coterie.features.relay.git.git_protocol import RefUpdate
+from coterie.features.relay.grant import Grant
+from coterie.features.relay.job_quota import JobQuota
+from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.api import REQUEST_S_MAX
 from coterie.forge.hosts import Host
-from coterie.forge.relay.connection import RelayConnection
-from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.relay.grant import Grant
-from coterie.forge.relay.job_quota import JobQuota
-from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
 from coterie.forge.write_budget import WriteBudget
 from coterie.ports.relay import JobToken

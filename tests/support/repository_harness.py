@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
-from coterie.forge.migration.audit import Auditor
-from coterie.forge.people.actions import PersonActions
-from coterie.forge.people.comment_commands import CommentCommands
+from coterie.features.migration.audit import Auditor
+from coterie.features.people.actions import PersonActions
+from coterie.features.people.comment_commands import CommentCommands
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.sync.lister import ListRepositories
 from coterie.forge.sync.service import RepositoryService, RepositorySettings

@@ -17,13 +17,13 @@ from coterie.api.routes.application import create_api
 from coterie.api.routing import Api
 from coterie.api.services import ApiServices
 from coterie.api.uploads import Uploads
-from coterie.app.web_server import build_web_server
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.triggers.views import RepositoryView
-from coterie.dashboard.web import oauth
-from coterie.dashboard.web.routes import Backend
+from coterie.features.people.web import oauth
+from coterie.features.people.web.assembly import build_web_server
+from coterie.features.people.web.routes import Backend
 from coterie.settings.http_settings import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.scheduling.repositories import Repository

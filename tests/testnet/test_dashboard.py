@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.dashboard.files import STATIC_DIR
+from coterie.features.dashboard.files import STATIC_DIR
 from support.browser import Browser
 from support.dashboard_harness import find_accessibility_violations, run_daemon_with_dashboard
 from support.real_daemon import DaemonProcess, until

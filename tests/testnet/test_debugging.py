@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.agents import debugging, tools
 from coterie.app.init_and_join import init_coterie, join
+from coterie.features.agents import debugging, tools
 from support.real_daemon import START_S_MAX, DaemonProcess, ProcessResult, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons

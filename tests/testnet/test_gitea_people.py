@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.forge.people.permissions import is_gitea_bot, is_team_member, parse_person
+from coterie.forge.permissions import is_gitea_bot, is_team_member, parse_person
 from coterie.system.wall_clock import unix_ms
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until

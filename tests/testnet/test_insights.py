@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from coterie import Client
-from coterie.agents import tools
+from coterie.features.agents import tools
 from support.browser import Browser
 from support.dashboard_harness import find_accessibility_violations, run_daemon_with_dashboard
 from support.git_repository import WorkTree

@@ -12,7 +12,7 @@ import httpx
 import pytest
 import yaml
 
-from coterie.monitoring.metrics_server import TOKEN_FILE
+from coterie.features.monitoring.metrics_server import TOKEN_FILE
 from support.real_daemon import DaemonProcess, init_coterie
 
 CONFIG_DIR = Path(__file__).resolve().parents[2] / "config/prometheus"

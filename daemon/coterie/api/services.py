@@ -8,6 +8,7 @@ from coterie.api.routes.secrets import ApproverResolver
 from coterie.api.routing import Api, Routes
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.debugging.tunnels import ShellTunnels
+from coterie.cluster.health_checks import CheckView
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.runs.discovered import DiscoveredRuns
@@ -17,7 +18,6 @@ from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
-from coterie.monitoring.health_checks import CheckView
 from coterie.retention.disk import DiskService
 from coterie.settings.reloader import SettingsReloader
 

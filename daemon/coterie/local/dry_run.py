@@ -5,10 +5,10 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from coterie.features.prediction.machine import Machine, get_search_path
+from coterie.features.prediction.obstacle import Obstacle
+from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.local.execute import build_run_work
-from coterie.local.prediction.machine import Machine, get_search_path
-from coterie.local.prediction.obstacle import Obstacle
-from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
 from coterie.local.resume import ReusableOutcomes

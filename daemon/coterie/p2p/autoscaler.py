@@ -6,19 +6,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from coterie.cli.forge.runners import (
+from coterie.cli.options import json_option, single_option
+from coterie.cli.render.output import print_json, print_message
+from coterie.features.runners.command import (
     RUNNERS_MAX,
     print_runner_json,
     print_runner_text,
     runner_dir_option,
 )
-from coterie.cli.options import json_option, single_option
-from coterie.cli.render.output import print_json, print_message
 from coterie.p2p.github_commands import INTERVAL_S_MIN, owner_option, socket_option
 from coterie.p2p.worker_commands import create_scheduler
 
 if TYPE_CHECKING:
-    from coterie.forge.runners.autoscaler import AutoscalerStatus
+    from coterie.features.runners.autoscaler import AutoscalerStatus
 
 
 @click.command("autoscaler", epilog="Example:  coterie github autoscaler --owner acme --max-runners 8")

@@ -12,11 +12,11 @@ import structlog
 import trio
 
 from coterie.app.log import use_program_log
-from coterie.cli.forge.runners import RUNNERS_MAX, count_daemon_jobs
 from coterie.cli.render.output import print_message
-from coterie.forge.runners.autoscaler import AutoscalerStatus
-from coterie.forge.runners.scopes import RunnerConfig
-from coterie.local.runner_host import RunnerCallbacks, cancel_when_set, host_runners
+from coterie.features.runners.autoscaler import AutoscalerStatus
+from coterie.features.runners.command import RUNNERS_MAX, count_daemon_jobs
+from coterie.features.runners.runner_host import RunnerCallbacks, cancel_when_set, host_runners
+from coterie.features.runners.scopes import RunnerConfig
 from coterie.p2p.discovery import P2PWorkflowDiscoveryService
 from coterie.p2p.scheduler import P2PWorkflowScheduler
 from coterie_protocols.errors import UserError

@@ -7,8 +7,8 @@ from typing import Annotated, Final, cast
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic_settings import NoDecode
 
+from coterie.features.runners.scopes import RUNNER_LABEL, RUNNERS_MAX, RunnerConfig, parse_scope
 from coterie.forge.hosts import parse_host, parse_owner
-from coterie.forge.runners.scopes import RUNNER_LABEL, RUNNERS_MAX, RunnerConfig, parse_scope
 from coterie.settings.settings_fields import AbsolutePath, HostPort, Integer, Seconds, build_map_parser
 from coterie_protocols.errors import UserError
 

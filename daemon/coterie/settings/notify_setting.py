@@ -11,10 +11,10 @@ import yaml
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, SecretStr, model_serializer
 from pydantic_settings import NoDecode
 
+from coterie.features.monitoring.notifications.result_changes import MATCH_ALL, NotificationFilter
+from coterie.features.monitoring.notifications.targets import NotificationTarget, parse_target
+from coterie.features.monitoring.pings.requests import PLACEHOLDERS, find_unknown_placeholders
 from coterie.formats.secret_url import is_http, is_secret_reference, is_url, redact_url
-from coterie.monitoring.notifications.result_changes import MATCH_ALL, NotificationFilter
-from coterie.monitoring.notifications.targets import NotificationTarget, parse_target
-from coterie.monitoring.pings.requests import PLACEHOLDERS, find_unknown_placeholders
 from coterie.settings.settings_fields import build_map_parser
 
 TARGETS_MAX: Final = 8

@@ -12,7 +12,7 @@ from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.polling_views import ForgeStatusProvider
 from coterie.cluster.triggers.views import RegistrationService, RepositoryOperations
-from coterie.monitoring.notifications.views import NotificationsApi
+from coterie.features.monitoring.notifications.views import NotificationsApi
 from coterie.retention.disk import DiskService
 from support.fake_daemon import FakeDaemon, FakeDisk, FakeEnvironments, FakeNetworkReporter, FakeValueStore
 from support.fake_membership import FakeMembership

@@ -7,7 +7,7 @@ import pytest
 
 from support.cli_runner import run_command
 
-SERVER = "coterie.agents.server"
+SERVER = "coterie.features.agents.server"
 
 
 def test_names_the_extra_when_the_library_is_missing(

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from mcp import Client
 
-from coterie.agents.server import P2P_READ_ONLY_TOOLS, build_server
 from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
 from coterie.cluster.views import JobStepsView, StepView
+from coterie.features.agents.server import P2P_READ_ONLY_TOOLS, build_server
 from coterie.p2p import MCP_TOOLS
 from coterie_protocols.scheduling.step_records import Annotation
 from support.cli_runner import run_command

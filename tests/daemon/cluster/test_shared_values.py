@@ -15,6 +15,7 @@ from trio.testing import MockClock
 
 from coterie.api.routes.secrets import add_environment_routes
 from coterie.api.routing import Routes
+from coterie.cluster.health_checks import HealthChecks, format_restriction_fix
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.secrets.job_values import JobValueResolver
@@ -22,7 +23,6 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.views import EnvironmentView
-from coterie.monitoring.health_checks import HealthChecks, format_restriction_fix
 from coterie.runner.plans import decrypt_run_values
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.clock.ops import Note, RunId

@@ -9,8 +9,8 @@ import pytest
 
 from coterie.api.routing import DASHBOARD
 from coterie.client.calls.client import Client
-from coterie.dashboard import dashboard
-from coterie.dashboard.dashboard import Dashboard
+from coterie.features.dashboard import dashboard
+from coterie.features.dashboard.dashboard import Dashboard
 from support.assembly import get_all_routes
 from support.dashboard_harness import TIMEOUT_S, DashboardClient, serve_dashboard
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon

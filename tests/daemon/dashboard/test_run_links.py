@@ -17,8 +17,8 @@ from coterie.client.calls.client import Client
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.links import RunLinks
-from coterie.dashboard.web import limits
-from coterie.dashboard.web.routes import LINK_DOWNLOAD_BYTES_MAX
+from coterie.features.people.web import limits
+from coterie.features.people.web.routes import LINK_DOWNLOAD_BYTES_MAX
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_URLS_TOPIC

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from coterie.dashboard.sessions import SESSIONS_MAX, TOKEN_S, TOKENS_MAX, Session, SessionStore
+from coterie.features.dashboard.sessions import SESSIONS_MAX, TOKEN_S, TOKENS_MAX, Session, SessionStore
 
 
 class FakeClock:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coterie.dashboard.files import STATIC_DIR
+from coterie.features.dashboard.files import STATIC_DIR
 from support.node_packages import install_node_packages
 
 VENDOR = STATIC_DIR / "vendor"

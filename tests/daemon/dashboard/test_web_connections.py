@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import open_stream_to_socket_listener, wait_all_tasks_blocked
 
-from coterie.dashboard.web import server
+from coterie.features.people.web import server
 from support.web_harness import URL, WebHarness, fake_oauth_forge  # noqa: F401
 
 TIMEOUT_S = 8.0

@@ -13,9 +13,9 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
+from coterie.features.relay.api import edit_recording
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.hosts import parse_host
-from coterie.forge.relay import edit_recording
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.wanted import compute_wanted

@@ -10,16 +10,16 @@ from unittest.mock import AsyncMock, Mock
 import httpx
 import pytest
 
+from coterie.features.monitoring.notifications.pull_request_comments import MARKER
+from coterie.features.relay.api.imitation import reject_reserved_comment
+from coterie.features.relay.git.closing_keywords import reject_foreign_closing
+from coterie.features.relay.git.git_protocol import RefUpdate
+from coterie.features.relay.grant import RelayError
+from coterie.features.relay.protection import is_branch_protected, is_tag_protected
+from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import parse_host
-from coterie.forge.relay.closing_keywords import reject_foreign_closing
-from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.imitation import reject_reserved_comment
-from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
-from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
-from coterie.monitoring.notifications.pull_request_comments import MARKER
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from support.relay_harness import TOKEN, open_relayed_job
 

@@ -8,9 +8,8 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from coterie.forge.responses import ApiError, ApiResponse
-from coterie.forge.runners.autoscaler import SILENT_S_MAX, SWEEP_S, RunnerAutoscaler
-from coterie.forge.runners.fleet import (
+from coterie.features.runners.autoscaler import SILENT_S_MAX, SWEEP_S, RunnerAutoscaler
+from coterie.features.runners.fleet import (
     CONNECT_TIMEOUT_S,
     ORPHAN_S,
     SURPLUS_S,
@@ -19,8 +18,9 @@ from coterie.forge.runners.fleet import (
     RegisteredRunner,
     RunnerCapacity,
 )
-from coterie.forge.runners.messages import QueueUpdate
-from coterie.forge.runners.ports import RunnerLaunch, RunnerNameTaken
+from coterie.features.runners.messages import QueueUpdate
+from coterie.features.runners.ports import RunnerLaunch, RunnerNameTaken
+from coterie.forge.responses import ApiError, ApiResponse
 from coterie_protocols.errors import UserError
 
 

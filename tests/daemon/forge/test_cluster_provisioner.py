@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.forge.runners.cluster_provisioner import WEEK_MS, ClusterProvisioner
-from coterie.forge.runners.fleet import RunnerCapacity
-from coterie.forge.runners.ports import RunnerLaunch
-from coterie.forge.runners.scopes import RunnerConfig
+from coterie.features.runners.cluster_provisioner import WEEK_MS, ClusterProvisioner
+from coterie.features.runners.fleet import RunnerCapacity
+from coterie.features.runners.ports import RunnerLaunch
+from coterie.features.runners.scopes import RunnerConfig
 from coterie.runner.job_helpers.runner_program import detect_runner_labels, format_runner_label
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.policy import Policy

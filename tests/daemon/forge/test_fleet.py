@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from coterie.forge.runners.fleet import (
+from coterie.features.runners.fleet import (
     BACKOFF_S_MAX,
     COMPLETION_WAIT_S,
     CONNECT_TIMEOUT_S,
@@ -16,7 +16,7 @@ from coterie.forge.runners.fleet import (
     RunnerCapacity,
     ScalingDecision,
 )
-from coterie.forge.runners.messages import QueueUpdate
+from coterie.features.runners.messages import QueueUpdate
 
 CAPACITY = RunnerCapacity(slots=4)
 

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 import pytest
 from trio.testing import MockClock
 
+from coterie.features.runners.forge_queue import PolledJobQueue
+from coterie.features.runners.messages import QueueUpdate
+from coterie.features.runners.scopes import RunnerScope
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import ForgeKind, Host
 from coterie.forge.responses import ApiError
-from coterie.forge.runners.forge_queue import PolledJobQueue
-from coterie.forge.runners.messages import QueueUpdate
-from coterie.forge.runners.scopes import RunnerScope
 from coterie.forge.tokens import Token
 from support.fake_forge.forge_runners import FakeForgeRunners
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.features.relay.git.git_protocol import RefUpdate
 from support.git_repository import WorkTree
 from support.relay_harness import WORKFLOW, open_relayed_job
 

@@ -15,23 +15,23 @@ import trio
 
 from coterie.app.services import _read_app_key
 from coterie.cli.forge.app import _create_app
+from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.views import TriggerServices
+from coterie.features.monitoring.alert_metrics import AlertMetrics
+from coterie.features.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
+from coterie.features.runners.provider import RunnerProvider
+from coterie.features.runners.scopes import RunnerConfig
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import REFUSED_AGE_S_MAX
 from coterie.forge.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
 from coterie.forge.app_manifest import CreatedApp, ManifestFlow
 from coterie.forge.hosts import parse_host
-from coterie.forge.runners.provider import RunnerProvider
-from coterie.forge.runners.scopes import RunnerConfig
 from coterie.forge.sync import listing
 from coterie.forge.sync.outages import find_alerts, find_outages
 from coterie.forge.tokens import build_token_url
-from coterie.monitoring.alert_metrics import AlertMetrics
-from coterie.monitoring.health_checks import HealthChecks
-from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.settings.settings import load_settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note

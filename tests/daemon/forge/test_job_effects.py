@@ -10,15 +10,15 @@ import pytest
 import trio
 
 from coterie.cluster.repository_records import OPENED_PULL, record_job_push
+from coterie.features.relay.git.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
+from coterie.features.relay.git.push_checks import Quarantine
+from coterie.features.relay.git.push_recorder import PushRecorder
+from coterie.features.relay.grant import RelayError
+from coterie.features.relay.ref_rules import RefRules
+from coterie.features.relay.side_effects import TAG_WAIT_S_MAX, reject_emptying_push, wait_for_tag
+from coterie.features.relay.upstream import Upstream
 from coterie.forge.api import REQUEST_S_MAX
 from coterie.forge.hosts import parse_host
-from coterie.forge.relay.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
-from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.push_checks import Quarantine
-from coterie.forge.relay.push_recorder import PushRecorder
-from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.side_effects import TAG_WAIT_S_MAX, reject_emptying_push, wait_for_tag
-from coterie.forge.relay.upstream import Upstream
 from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.git import GitReadError, GitRepository
@@ -267,7 +267,7 @@ async def test_releases_and_deletions_of_tags_take_turns(hosted, tmp_path, monke
     _, github = hosted
     push(github, "refs/tags/v1", {"c": "1"})
     host, forward, refusals = parse_host("", github.get_environment()), Upstream.forward, []
-    monkeypatch.setattr("coterie.forge.relay.grant.TAG_LOCK_S_MAX", 0.5)
+    monkeypatch.setattr("coterie.features.relay.grant.TAG_LOCK_S_MAX", 0.5)
 
     async def forward_after_a_release(upstream, request, *arguments, **options):
         if request.path.endswith("/git-receive-pack"):

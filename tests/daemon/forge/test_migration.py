@@ -17,9 +17,9 @@ from coterie.cli.forge.app import set_up_app
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.features.migration import handover
+from coterie.features.migration.service import MigrationService
 from coterie.forge.app_key import read_app_key
-from coterie.forge.migration import handover
-from coterie.forge.migration.service import MigrationService
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.reports import SUMMARIZED_JOBS_MIN
 from coterie.forge.reporting.wanted import compute_wanted

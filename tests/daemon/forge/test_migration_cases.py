@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from coterie.forge.migration import handover
-from coterie.forge.migration.catch_up import CatchUp
+from coterie.features.migration import handover
+from coterie.features.migration.catch_up import CatchUp
 from coterie.forge.repositories.forge_actions import _read_run
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushing_steps import appears_to_push
@@ -296,8 +296,10 @@ async def test_an_unattended_move_needs_the_secrets_of_its_workflows(world: Worl
         arguments = ("repository", "migrate", world.url, "--move", "--yes", *options)
         return await trio.to_thread.run_sync(run_command, capsys, *arguments)
 
-    monkeypatch.setattr("coterie.cli.forge.migrate.get_client", lambda _: Mock(migrate_repository=migrate_repository))
-    monkeypatch.setattr("coterie.cli.forge.migrate.refresh_recorded_names", Mock())
+    monkeypatch.setattr(
+        "coterie.features.migration.command.get_client", lambda _: Mock(migrate_repository=migrate_repository)
+    )
+    monkeypatch.setattr("coterie.features.migration.command.refresh_recorded_names", Mock())
     refused = await move()
     assert (refused.code, world.repo.disabled) == (2, set())
     assert all(text in refused.err for text in ("COVERAGE, DEPLOY", "coterie secret set", "--allow-unset-secrets"))

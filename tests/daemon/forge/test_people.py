@@ -10,7 +10,6 @@ import pytest
 from pydantic_core import to_jsonable_python
 
 from coterie.api.routing import Api
-from coterie.app.web_server import build_web_server
 from coterie.cli.render.formatting import format_cancellation
 from coterie.cli.render.run_list import describe_row
 from coterie.cluster.overview.overview import OverviewService
@@ -18,13 +17,14 @@ from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.views import EnvironmentView, RunView
-from coterie.dashboard.web.routes import Backend
-from coterie.dashboard.web.sessions import PersonSessions
+from coterie.features.people import comment_commands
+from coterie.features.people.comment_commands import COMMANDS_PER_POLL_MAX, FLOOD_RESERVED_WRITES
+from coterie.features.people.comments import AGE_MS_MAX
+from coterie.features.people.web.assembly import build_web_server
+from coterie.features.people.web.routes import Backend
+from coterie.features.people.web.sessions import PersonSessions
 from coterie.forge.api import GitHubApi
-from coterie.forge.people import comment_commands
-from coterie.forge.people.command_syntax import parse_command
-from coterie.forge.people.comment_commands import COMMANDS_PER_POLL_MAX, FLOOD_RESERVED_WRITES
-from coterie.forge.people.comments import AGE_MS_MAX
+from coterie.forge.command_syntax import parse_command
 from coterie.forge.responses import ApiError
 from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms

@@ -13,14 +13,14 @@ from urllib.parse import unquote, urlencode, urlsplit
 import httpx
 import pytest
 
+from coterie.features.relay.api.api_routes import ROUTES, find_route
+from coterie.features.relay.api.graphql_fields import _COMMIT_FIELDS, _LINK_SCOPES, _REPOSITORY_FIELDS
+from coterie.features.relay.api.graphql_relay import MUTATIONS
+from coterie.features.relay.connection import RelayConnection
+from coterie.features.relay.git.git_protocol import FLUSH, encode_line
+from coterie.features.relay.grant import Grant
+from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.hosts import Host, parse_host
-from coterie.forge.relay.api_routes import ROUTES, find_route
-from coterie.forge.relay.connection import RelayConnection
-from coterie.forge.relay.git_protocol import FLUSH, encode_line
-from coterie.forge.relay.grant import Grant
-from coterie.forge.relay.graphql_fields import _COMMIT_FIELDS, _LINK_SCOPES, _REPOSITORY_FIELDS
-from coterie.forge.relay.graphql_relay import MUTATIONS
-from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
 from coterie.runner.service.http import HttpRequest
 from coterie_protocols.scheduling.repositories import Repository

@@ -10,15 +10,15 @@ import trio
 import trio.testing
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from coterie.features.relay import loops
+from coterie.features.relay.git.git_protocol import RefUpdate
+from coterie.features.relay.grant import RelayError
+from coterie.features.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.features.relay.job_quota import JobQuota
+from coterie.features.relay.ref_rules import RefRules
+from coterie.features.relay.server import RelayServer
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import parse_host
-from coterie.forge.relay import loops
-from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
-from coterie.forge.relay.job_quota import JobQuota
-from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.server import RelayServer
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.tokens import Token
 from coterie.forge.write_budget import ASSURED_JOB_WRITES, HOUR_WRITES_MAX, WriteBudgets
@@ -136,7 +136,7 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
         return httpx.Response(200, json={**installation, "token": "ghs_1", "expires_at": "2030-01-01T00:00:00Z"})
 
     transport = httpx.MockTransport(respond)
-    monkeypatch.setattr("coterie.forge.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
+    monkeypatch.setattr("coterie.features.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
     reply = await request_token(tmp_path, app=AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms))
     *_, creation, revocation = requests
     permissions = {"metadata": "read", "contents": "write", "issues": "read"}
@@ -155,9 +155,9 @@ async def test_an_app_with_only_checks_leaves_jobs_to_the_personal_token(tmp_pat
     document = {"id": 7, "permissions": {scope: "write"}, "token": "ghs_1", "expires_at": "2100-01-01T00:00:00Z"}
     transport = httpx.MockTransport(lambda _: httpx.Response(200, json=document))
     monkeypatch.setattr(JobQuota, "spend_write", lambda _, __, budget: budget.record(trio.current_time(), is_job=True))
-    monkeypatch.setattr("coterie.forge.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
+    monkeypatch.setattr("coterie.features.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
     connection = Mock(return_value=Mock(serve=AsyncMock()))
-    monkeypatch.setattr("coterie.forge.relay.server.RelayConnection", connection)
+    monkeypatch.setattr("coterie.features.relay.server.RelayConnection", connection)
     app = AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms)
     own, budgets = Token("personal", "GH_TOKEN"), WriteBudgets()
     await request_token(tmp_path, app=app, token="of-the-job", own=own, budgets=budgets)
@@ -171,7 +171,7 @@ async def test_an_app_with_only_checks_leaves_jobs_to_the_personal_token(tmp_pat
 
 async def test_the_pushes_of_a_job_go_through_the_loop_guard_of_its_run(tmp_path, monkeypatch):
     connection = Mock(return_value=Mock(serve=AsyncMock()))
-    monkeypatch.setattr("coterie.forge.relay.server.RelayConnection", connection)
+    monkeypatch.setattr("coterie.features.relay.server.RelayConnection", connection)
     monkeypatch.setattr(loops, "ROUNDS_MAX", 0)
     await request_token(tmp_path, token="of-the-job")
     rules, update = connection.call_args.args[0], RefUpdate("refs/heads/a", "a" * 40, "b" * 40)

@@ -6,13 +6,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from coterie.features.runners.autoscaler import AutoscalerStatus
+from coterie.features.runners.fleet import Phase, RunnerCapacity
+from coterie.features.runners.ports import RunnerLaunch
+from coterie.features.runners.provider import RunnerProvider
+from coterie.features.runners.scopes import RunnerConfig
 from coterie.forge.api import http_client
 from coterie.forge.responses import ApiError
-from coterie.forge.runners.autoscaler import AutoscalerStatus
-from coterie.forge.runners.fleet import Phase, RunnerCapacity
-from coterie.forge.runners.ports import RunnerLaunch
-from coterie.forge.runners.provider import RunnerProvider
-from coterie.forge.runners.scopes import RunnerConfig
 from coterie_protocols.errors import UserError
 from support.fake_forge.forge_runners import FakeForgeRunners
 from support.fake_forge.scale_set import FakeScaleSet

@@ -7,14 +7,14 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from coterie.features.runners.actions_service import ActionsService
+from coterie.features.runners.messages import QueueUpdate, parse_queue_message
+from coterie.features.runners.ports import RunnerNameTaken
+from coterie.features.runners.scale_set import ScaleSet
+from coterie.features.runners.scopes import RunnerScope, parse_scope, require_private
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.hosts import Host
 from coterie.forge.responses import ApiError
-from coterie.forge.runners.actions_service import ActionsService
-from coterie.forge.runners.messages import QueueUpdate, parse_queue_message
-from coterie.forge.runners.ports import RunnerNameTaken
-from coterie.forge.runners.scale_set import ScaleSet
-from coterie.forge.runners.scopes import RunnerScope, parse_scope, require_private
 from coterie.forge.tokens import Token
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotAllowed, UserError

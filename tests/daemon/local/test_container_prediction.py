@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.local.prediction.machine import Machine
-from coterie.local.preflight import find_obstacles
+from coterie.features.prediction.machine import Machine
+from coterie.features.prediction.preflight import find_obstacles
 from coterie.runner.containers.engine import Engine
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.predictions import Predict, run
@@ -86,7 +86,7 @@ def test_reports_a_port_that_several_jobs_publish(predict: Predict, monkeypatch,
     def inspect_twice(jobs, *arguments):
         return find_obstacles([*jobs, replace(jobs[0], name="other")], *arguments)
 
-    monkeypatch.setattr("coterie.local.prediction.published_ports._try_port", lambda port: None)
+    monkeypatch.setattr("coterie.features.prediction.published_ports._try_port", lambda port: None)
     monkeypatch.setattr(Machine, "shares_network", shares_network)
     check = partial(predict, run("true"), "services: {db: {image: db, ports: ['5432:5432']}}")
     assert check() == []

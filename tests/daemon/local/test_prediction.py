@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings, strategies
 
-from coterie.local.prediction.shell_commands import parse_script
+from coterie.features.prediction.shell_commands import parse_script
 from support.predictions import Predict, run
 
 NO_ENGINE = "steps have no container engine in this machine's sandbox"
@@ -87,7 +87,7 @@ def test_raises_no_false_alarm(predict: Predict, script: str) -> None:
 
 @pytest.fixture(autouse=True)
 def _ignore_build_tools(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.local.prediction.step_obstacles._ALWAYS_PRESENT", ("make", "npm"))
+    monkeypatch.setattr("coterie.features.prediction.step_obstacles._ALWAYS_PRESENT", ("make", "npm"))
 
 
 @pytest.mark.parametrize(

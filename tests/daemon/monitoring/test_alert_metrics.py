@@ -8,7 +8,7 @@ import pytest
 import trio.testing
 
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
-from coterie.monitoring.alert_metrics import AlertMetrics
+from coterie.features.monitoring.alert_metrics import AlertMetrics
 from coterie_protocols.stimuli import DeadlineReached
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.peer_harness import PeerHarness

@@ -10,16 +10,16 @@ from urllib.parse import unquote_plus
 import pytest
 import trio
 
-from coterie.forge.api import http_client
-from coterie.forge.sync.webhook import is_signed
-from coterie.monitoring.notifications import delivery
-from coterie.monitoring.notifications.delivery import DeliveryError, send_notification
-from coterie.monitoring.notifications.notification import (
+from coterie.features.monitoring.notifications import delivery
+from coterie.features.monitoring.notifications.delivery import DeliveryError, send_notification
+from coterie.features.monitoring.notifications.notification import (
     ChangeSummary,
     build_change_notification,
     build_test_notification,
 )
-from coterie.monitoring.notifications.targets import INSTALL_HINT, parse_target
+from coterie.features.monitoring.notifications.targets import INSTALL_HINT, parse_target
+from coterie.forge.api import http_client
+from coterie.forge.sync.webhook import is_signed
 from coterie_protocols.errors import UserError
 from support.fake_web_server import HttpRequest, Reply, serve_fake_web
 
@@ -142,7 +142,7 @@ async def test_apprise_text_has_markup_and_mentions_escaped(scheme, key, title):
 )
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # from the modules that Apprise imports
 def test_markup_that_apprise_passes_on_is_escaped(address, markup, monkeypatch):
-    from coterie.monitoring.notifications.apprise_process import send_message  # Apprise is slow to import
+    from coterie.features.monitoring.notifications.apprise_process import send_message  # Apprise is slow to import
 
     request = Mock(return_value=Mock(status_code=200, content=b"{}"))
     monkeypatch.setattr("requests.Session.request", request)
@@ -157,7 +157,7 @@ def test_markup_that_apprise_passes_on_is_escaped(address, markup, monkeypatch):
 @pytest.mark.parametrize("scheme", ["json", "mmost"])
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # from the modules that Apprise imports
 def test_a_link_with_an_ipv6_address_is_not_escaped(scheme, url, monkeypatch):
-    from coterie.monitoring.notifications.apprise_process import send_message  # Apprise is slow to import
+    from coterie.features.monitoring.notifications.apprise_process import send_message  # Apprise is slow to import
 
     request = Mock(return_value=Mock(status_code=200, content=b"{}"))
     monkeypatch.setattr("requests.Session.request", request)
@@ -199,7 +199,7 @@ async def test_a_connection_error_omits_the_token(monkeypatch):
 
 
 async def test_a_missing_apprise_library_gives_an_install_hint(monkeypatch):
-    monkeypatch.setattr("coterie.monitoring.notifications.targets.find_spec", lambda name: None)
+    monkeypatch.setattr("coterie.features.monitoring.notifications.targets.find_spec", lambda name: None)
     for address in ("slack://a/b/c", "https://hooks.slack.com/services/a/b/c"):
         with pytest.raises(UserError) as caught:
             await send_notification(parse_target(address, ""), TEST)

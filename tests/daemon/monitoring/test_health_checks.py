@@ -7,13 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from coterie.cluster.members.views import MemberView
-from coterie.cluster.secrets.value_store import ValueStore
-from coterie.cluster.triggers.polling_views import RunnerQueueView
-from coterie.cluster.triggers.views import RepositoryView, TriggerServices
-from coterie.features.monitoring.routes import check_notifications
-from coterie.features.people.install import check_sign_in
-from coterie.monitoring.health_checks import (
+from coterie.cluster.health_checks import (
     HealthChecks,
     check_draining,
     check_members,
@@ -21,6 +15,12 @@ from coterie.monitoring.health_checks import (
     check_repositories,
     check_time_sync,
 )
+from coterie.cluster.members.views import MemberView
+from coterie.cluster.secrets.value_store import ValueStore
+from coterie.cluster.triggers.polling_views import RunnerQueueView
+from coterie.cluster.triggers.views import RepositoryView, TriggerServices
+from coterie.features.monitoring.routes import check_notifications
+from coterie.features.people.install import check_sign_in
 from coterie.network.verdict import Trouble, Verdict
 from support.fake_daemon import FakeDaemon
 from support.fake_notifier import FakeNotifier

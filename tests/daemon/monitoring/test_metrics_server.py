@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coterie.monitoring.metrics_server import TOKEN_FILE, MetricsServer, read_token
+from coterie.features.monitoring.metrics_server import TOKEN_FILE, MetricsServer, read_token
 from coterie_protocols.errors import UserError
 
 TOKEN = "0123456789abcdef"

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.monitoring.notifications.notification import CHANGES_MAX, HOURLY_MESSAGES_MAX
-from coterie.monitoring.notifications.notifier import (
+from coterie.features.monitoring.notifications.notification import CHANGES_MAX, HOURLY_MESSAGES_MAX
+from coterie.features.monitoring.notifications.notifier import (
     BACKOFF_S,
     BATCH_WINDOW_S,
     HOUR_S,
@@ -18,8 +18,8 @@ from coterie.monitoring.notifications.notifier import (
     NotificationThrottle,
     Notifier,
 )
-from coterie.monitoring.notifications.result_changes import NotificationFilter, WorkflowSubject
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer
+from coterie.features.monitoring.notifications.result_changes import NotificationFilter, WorkflowSubject
+from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.clock.ops import Note, RunFacts
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.workflow.environment_rules import EnvironmentRules

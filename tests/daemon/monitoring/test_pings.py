@@ -6,14 +6,14 @@ from dataclasses import replace
 import pytest
 import trio
 
-from coterie.monitoring.notifications import delivery
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer
-from coterie.monitoring.notifications.targets import parse_target
-from coterie.monitoring.pings.election import PingElection
-from coterie.monitoring.pings.pinger import QUEUED_PINGS_MAX, Pinger
-from coterie.monitoring.pings.requests import Ping, build_ping_request
-from coterie.monitoring.pings.schedules import EVENT_AGE_MS_MAX, ScheduledRunTracker
-from coterie.monitoring.pings.service import MINUTE_S, PingService
+from coterie.features.monitoring.notifications import delivery
+from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer
+from coterie.features.monitoring.notifications.targets import parse_target
+from coterie.features.monitoring.pings.election import PingElection
+from coterie.features.monitoring.pings.pinger import QUEUED_PINGS_MAX, Pinger
+from coterie.features.monitoring.pings.requests import Ping, build_ping_request
+from coterie.features.monitoring.pings.schedules import EVENT_AGE_MS_MAX, ScheduledRunTracker
+from coterie.features.monitoring.pings.service import MINUTE_S, PingService
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note, Rerun, TriggerKey
 from coterie_protocols.scheduling.notes import PINGS_TOPIC
@@ -136,7 +136,7 @@ def sent(monkeypatch):
     async def request(method, address, headers, body):
         await post.send((address.partition("?")[0], body.decode()))
 
-    monkeypatch.setattr("coterie.monitoring.pings.pinger.send_request", request)
+    monkeypatch.setattr("coterie.features.monitoring.pings.pinger.send_request", request)
     return sent
 
 
@@ -163,7 +163,7 @@ async def test_the_coterie_is_pinged_each_minute(tmp_path, autojump_clock, sent)
 
 async def test_an_outage_of_a_repository_stops_the_ping(tmp_path, autojump_clock, sent, monkeypatch):
     outages, started_at = {"acme/app": "Bad credentials"}, trio.current_time()
-    monkeypatch.setattr("coterie.monitoring.pings.service.find_outages", lambda _: outages)
+    monkeypatch.setattr("coterie.features.monitoring.pings.service.find_outages", lambda _: outages)
     async with run_ping_service(ServiceHarness(tmp_path), coterie="https://a"):
         await trio.sleep(2.5 * MINUTE_S)
         with pytest.raises(trio.WouldBlock):

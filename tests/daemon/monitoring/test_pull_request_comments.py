@@ -12,18 +12,18 @@ import pytest
 
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import SubmitRequest
-from coterie.forge.api import GitHubApi
-from coterie.forge.hosts import parse_owner
-from coterie.forge.reporting.reports import RESERVED_WRITES
-from coterie.monitoring.notifications.notification import ChangeSummary, FailedJob
-from coterie.monitoring.notifications.pull_request_comments import (
+from coterie.features.monitoring.notifications.notification import ChangeSummary, FailedJob
+from coterie.features.monitoring.notifications.pull_request_comments import (
     COMMENT_BYTES_MAX,
     MARKER,
     CommentMode,
     PullRequestCommenter,
     format_comment,
 )
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
+from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
+from coterie.forge.api import GitHubApi
+from coterie.forge.hosts import parse_owner
+from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.stimuli import TaskResult

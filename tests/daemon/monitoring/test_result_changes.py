@@ -2,7 +2,11 @@
 
 from dataclasses import replace
 
-from coterie.monitoring.notifications.result_changes import NotificationFilter, ResultChangeTracker, is_already_notified
+from coterie.features.monitoring.notifications.result_changes import (
+    NotificationFilter,
+    ResultChangeTracker,
+    is_already_notified,
+)
 from coterie_protocols.clock.ops import Note, Rerun, RunFacts
 from protocols.builders import EventBuilder, cancel, claim, done, run_of, submit
 from support.peer_harness import PeerHarness

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from coterie.cluster.views import JobStepsView, JobTestsView, StepView
-from coterie.monitoring.notifications.notification import JOBS_MAX, build_change_notification
-from coterie.monitoring.notifications.result_changes import ResultChange, WorkflowSubject
-from coterie.monitoring.notifications.summarizer import LINES_MAX, ChangeSummarizer
+from coterie.features.monitoring.notifications.notification import JOBS_MAX, build_change_notification
+from coterie.features.monitoring.notifications.result_changes import ResultChange, WorkflowSubject
+from coterie.features.monitoring.notifications.summarizer import LINES_MAX, ChangeSummarizer
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.step_records import Annotation, FailedTest
 from support.fake_daemon import RUN, T0, T1, FakeDaemon, make_job_view, make_run_view

@@ -8,8 +8,8 @@ import trio
 
 from coterie.admin.backup.contents import iter_files
 from coterie.cluster.oidc_signers import RETIRED_KEYS_MAX, list_signers, read_keys
-from coterie.oidc.keys import KeyFile
-from coterie.oidc.service import KEY_FILE, OidcService
+from coterie.features.oidc.keys import KeyFile
+from coterie.features.oidc.service import KEY_FILE, OidcService
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC

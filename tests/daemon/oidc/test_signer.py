@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.oidc.claims import CLAIM_NAMES, CLEANUP_S_MAX
-from coterie.oidc.signer import SigningReply, SigningRequest
+from coterie.features.oidc.claims import CLAIM_NAMES, CLEANUP_S_MAX
+from coterie.features.oidc.signer import SigningReply, SigningRequest
 from coterie.ports.network import Unreachable
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.clock.submission import RULES_V3

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.forge.runners.autoscaler import AutoscalerStatus
+from coterie.features.runners.autoscaler import AutoscalerStatus
 from coterie.p2p import GitHubRunnerAutoscaler, P2PTask, P2PWorkflowScheduler
 from coterie.p2p.autoscaler import format_report
 from coterie.p2p.runner_autoscaler import count_runnable_tasks

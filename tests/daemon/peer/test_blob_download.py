@@ -17,7 +17,7 @@ import trio
 from coterie.cluster.runs.logs import RunLogs
 from coterie.cluster.runs.steps import fetch_records
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.monitoring.notifications.summarizer import RunDetails
+from coterie.features.monitoring.notifications.summarizer import RunDetails
 from coterie.peer import blob_download
 from coterie.peer.blob_download import HEAD_BYTES
 from coterie.peer.blob_fetcher import BlobFetcher

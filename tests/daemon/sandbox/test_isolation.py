@@ -15,7 +15,7 @@ from uuid import uuid4
 import pytest
 
 from coterie.client.calls.client import Client
-from coterie.dashboard.dashboard import Dashboard
+from coterie.features.dashboard.dashboard import Dashboard
 from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement

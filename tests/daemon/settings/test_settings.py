@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from coterie.forge.runners.scopes import RunnerConfig
+from coterie.features.runners.scopes import RunnerConfig
 from coterie.settings.settings import Settings, load_settings
 from coterie.system.locations import list_default_config_files
 from coterie_protocols.errors import UserError

@@ -19,9 +19,9 @@ from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.forge.migration.audit import Auditor
-from coterie.forge.people.actions import PersonActions
-from coterie.forge.people.comment_commands import CommentCommands
+from coterie.features.migration.audit import Auditor
+from coterie.features.people.actions import PersonActions
+from coterie.features.people.comment_commands import CommentCommands
 from coterie.forge.repositories import commit_files, dispatch, pushes
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.git import GitRepository

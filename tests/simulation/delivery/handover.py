@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from coterie.cluster.workflow_modes import OTHERS
-from coterie.forge.migration.handover import Handover
-from coterie.forge.migration.state import fetch_state
+from coterie.features.migration.handover import Handover
+from coterie.features.migration.state import fetch_state
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.checkers import require

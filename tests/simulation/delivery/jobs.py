@@ -6,9 +6,9 @@ from typing import Final, Literal
 
 import trio
 
-from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.relay.loops import LoopGuard
-from coterie.forge.relay.push_recorder import PushRecorder
+from coterie.features.relay.git.git_protocol import RefUpdate
+from coterie.features.relay.git.push_recorder import PushRecorder
+from coterie.features.relay.loops import LoopGuard
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.delivery.forge import MAIN

@@ -46,10 +46,10 @@ from coterie.api.services import ApiServices
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
 from coterie.cluster import views
+from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.monitoring.health_checks import HealthChecks
 from coterie.retention.views import KeepBody, KeptRunView
 
 RUNS_MAX = 1000

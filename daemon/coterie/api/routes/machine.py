@@ -9,7 +9,7 @@ from fastapi import Query
 from coterie.api.routes.network import NetworkReporter
 from coterie.api.routing import DASHBOARD, Routes
 from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
-from coterie.monitoring.health_checks import ChecksView, HealthChecks
+from coterie.cluster.health_checks import ChecksView, HealthChecks
 from coterie.retention.disk import DiskService
 from coterie.retention.views import DiskView, FreeBody, FreedView
 

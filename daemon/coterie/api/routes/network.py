@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Literal, Protocol
 
 from coterie.api.routing import DASHBOARD, Routes
+from coterie.cluster.health_checks import list_other_members
 from coterie.cluster.interface import Daemon
-from coterie.monitoring.health_checks import list_other_members
 from coterie.network.bootstrap.search import BootstrapAttempt, Outcome
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict

@@ -157,7 +157,7 @@ def _measure_fsync_ms(directory: Path) -> float:
 def check_job_isolation(settings: Settings) -> Check:
     """Probe the isolation level that a daemon would give its jobs."""
     from coterie.app.runner_settings import probe_isolation
-    from coterie.monitoring.health_checks import check_isolation as rate_isolation
+    from coterie.cluster.health_checks import check_isolation as rate_isolation
 
     try:
         return Check(**asdict(rate_isolation(probe_isolation(settings))))
@@ -176,8 +176,8 @@ def check_toolchains() -> Check:
 def check_container_engine(settings: Settings) -> Check:
     """Run a job in a container. Only jobs that use containers need an engine."""
     from coterie.app.runner_settings import build_runner_settings, detect_container_engine
-    from coterie.local.prediction.container_probe import probe_containers
-    from coterie.local.prediction.machine import Machine, get_search_path
+    from coterie.features.prediction.container_probe import probe_containers
+    from coterie.features.prediction.machine import Machine, get_search_path
 
     if settings.container_engine == "none":
         return Check("containers", "ok", "disabled by container_engine")

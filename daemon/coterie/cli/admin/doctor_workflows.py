@@ -11,10 +11,10 @@ from coterie.cli.cluster.secrets import filter_by_repository, find_host_type
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
+from coterie.features.prediction.machine import Machine, get_search_path
+from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
-from coterie.local.prediction.machine import Machine, get_search_path
-from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.local.standalone_settings import LocalLabels
 from coterie.settings.settings import Settings
 from coterie.source.git.repository_names import find_repository_names

@@ -1,7 +1,7 @@
 """Adds the dashboard's server, and the routes that open it."""
 
-from coterie.api.routes.dashboard import add_dashboard_routes
-from coterie.dashboard.dashboard import Dashboard
+from coterie.features.dashboard.dashboard import Dashboard
+from coterie.features.dashboard.routes import add_dashboard_routes
 from coterie.features.host import FeatureHost
 
 

@@ -1,9 +1,9 @@
 """Starts the audit of added repositories, and adds the route for migrations."""
 
 from coterie.features.host import FeatureHost
+from coterie.features.migration.audit import Auditor
 from coterie.features.migration.routes import add_migration_routes
-from coterie.forge.migration.audit import Auditor
-from coterie.forge.migration.service import MigrationService
+from coterie.features.migration.service import MigrationService
 
 
 def install(host: FeatureHost) -> None:

@@ -7,7 +7,7 @@ from pydantic import Field
 from coterie.api.bodies import NoBody
 from coterie.api.routing import Routes
 from coterie.cluster.requests import PathText
-from coterie.cluster.triggers.migration_views import MigrationOperations, MigrationStep, MigrationView
+from coterie.features.migration.views import MigrationOperations, MigrationStep, MigrationView
 
 
 class MigrateRepositoryBody(NoBody):

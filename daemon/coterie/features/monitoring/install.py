@@ -2,16 +2,16 @@
 
 from functools import partial
 
-from coterie.app.notifications import ReloadableNotifications
 from coterie.features.host import FeatureHost
+from coterie.features.monitoring.alert_metrics import AlertMetrics, DiskMetrics
+from coterie.features.monitoring.metrics_server import MetricsServer, read_token
+from coterie.features.monitoring.notifications.pull_request_comments import PullRequestCommenter
+from coterie.features.monitoring.notifications.service import NotificationService
+from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
+from coterie.features.monitoring.pings.service import PingService
+from coterie.features.monitoring.reloading import ReloadableNotifications
 from coterie.features.monitoring.routes import add_notification_routes, check_notifications
 from coterie.forge.sync.outages import find_outages
-from coterie.monitoring.alert_metrics import AlertMetrics, DiskMetrics
-from coterie.monitoring.metrics_server import MetricsServer, read_token
-from coterie.monitoring.notifications.pull_request_comments import PullRequestCommenter
-from coterie.monitoring.notifications.service import NotificationService
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
-from coterie.monitoring.pings.service import PingService
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from coterie.api.routing import DASHBOARD, Routes
-from coterie.monitoring.health_checks import CheckView
-from coterie.monitoring.notifications.views import (
+from coterie.cluster.health_checks import CheckView
+from coterie.features.monitoring.notifications.views import (
     NotificationsApi,
     NotificationsView,
     NotificationTestView,

@@ -1,13 +1,13 @@
 """Connects the signer to members, to this machine's jobs and to the API."""
 
-from coterie.api.routes.oidc import add_oidc_routes
 from coterie.features.host import FeatureHost
-from coterie.oidc.claims import ClaimResolver
-from coterie.oidc.issuer import IdentityIssuer
-from coterie.oidc.keys import KeyFile
-from coterie.oidc.read_barrier import HEADS_SERVICE, ReadBarrier
-from coterie.oidc.service import KEY_FILE, OidcService
-from coterie.oidc.signer import SIGNER_SERVICE, Signer
+from coterie.features.oidc.claims import ClaimResolver
+from coterie.features.oidc.issuer import IdentityIssuer
+from coterie.features.oidc.keys import KeyFile
+from coterie.features.oidc.read_barrier import HEADS_SERVICE, ReadBarrier
+from coterie.features.oidc.routes import add_oidc_routes
+from coterie.features.oidc.service import KEY_FILE, OidcService
+from coterie.features.oidc.signer import SIGNER_SERVICE, Signer
 from coterie.system.wall_clock import unix_ms
 
 

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from functools import partial
 
-from coterie.app.web_server import build_web_server
-from coterie.dashboard.web.routes import Backend
+from coterie.cluster.health_checks import CheckView
 from coterie.features.host import FeatureHost
-from coterie.forge.people.actions import PersonActions
-from coterie.forge.people.comment_commands import CommentCommands
-from coterie.monitoring.health_checks import CheckView
+from coterie.features.people.actions import PersonActions
+from coterie.features.people.comment_commands import CommentCommands
+from coterie.features.people.web.assembly import build_web_server
+from coterie.features.people.web.routes import Backend
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 

@@ -1,9 +1,9 @@
 """Serves the relay to members, and gives this machine's jobs their tokens."""
 
 from coterie.features.host import FeatureHost
-from coterie.forge.relay.handshake import RELAY_SERVICE
-from coterie.forge.relay.issuer import RelayTokenIssuer
-from coterie.forge.relay.server import RelayServer
+from coterie.features.relay.handshake import RELAY_SERVICE
+from coterie.features.relay.issuer import RelayTokenIssuer
+from coterie.features.relay.server import RelayServer
 
 
 def install(host: FeatureHost) -> None:

@@ -1,7 +1,7 @@
 """Serves the job queues that the `github.runners` setting lists."""
 
 from coterie.features.host import FeatureHost
-from coterie.forge.runners.runner_queues import RunnerQueues
+from coterie.features.runners.runner_queues import RunnerQueues
 
 
 def install(host: FeatureHost) -> None:

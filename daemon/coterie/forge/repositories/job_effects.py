@@ -1,7 +1,7 @@
 """Recognizes what a forge did to a pull request in reaction to a job's pushes. Like those, it starts no workflows.
 
 The rules compare commits. Only changes of reviewers, which name no commit, also depend on the time.
-`forge/relay/side_effects.py` denies the writes for which that is not enough.
+`features/relay/side_effects.py` denies the writes for which that is not enough.
 """
 
 from collections.abc import Sequence

@@ -1,0 +1,133 @@
+"""Decides to which workflows a step of a migration applies, and what the user should know before it does."""
+
+import shlex
+from collections.abc import Iterator, Sequence
+
+from coterie.features.migration.assessment import describe_link
+from coterie.features.migration.handover import Handover
+from coterie.features.migration.imports import Importer
+from coterie.features.migration.state import MigrationState
+from coterie.features.migration.views import MigrationStep
+from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.tokens import build_token_url
+from coterie_protocols.errors import NotFound, UserError, suggest_names
+from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.workflow.secret_usage import ALL
+
+
+def complete_obstacles(state: MigrationState, importer: Importer) -> None:
+    """Add the obstacles that depend on the forge's settings or on other workflows."""
+    for check in (check for check in state.rules or () if not state.find_providers(check)):
+        for file in state.find_owners(check):
+            state.assessments[file].obstacles.append(_explain_unreported(check, state.repository.host_type))
+    for file, item in state.assessments.items():
+        if name := state.find_required_own_name(file):
+            item.obstacles.append(f"a rule requires its check {name!r}, which a move renames (remove it from the rule)")
+        item.obstacles += _check_environments(item.usage.environments - {""}, importer)
+    own = {file for file, item in state.assessments.items() if item.obstacles}
+    for file in state.assessments.keys() - own:
+        item = state.assessments[file]
+        if staying := sorted(own.intersection(state.find_linked([file]))):
+            causes = ((describe_link(item, state.assessments[other]), other) for other in staying)
+            item.obstacles += (f"{cause or 'other workflows link it to'} {other}" for cause, other in causes)
+
+
+def _explain_unreported(check: RequiredCheck, host_type: str) -> str:
+    if host_type == "github" or "$" in check.name:  # it has an emoji, or an expression that Gitea leaves as it is
+        return f"it could not report the required check {check.name!r}"
+    return f"none of its jobs has the name of the required check {check.name!r} (change the rule or the job's `name`)"
+
+
+def _check_environments(names: set[str], importer: Importer) -> Iterator[str]:
+    repository = importer.repository.name
+    for name in sorted(importer.conflicts if ALL in names else importer.conflicts & names):
+        command = shlex.join(("coterie", "environment", "set", name, "--repository", repository, "--shared"))
+        yield f"the environment {name} has rules both on the forge and here (set all that should apply: {command})"
+    if not importer.has_environments and any(
+        name == ALL or not importer.sharing.has("environment", repository, name) for name in names
+    ):
+        yield "the token cannot read the rules of its environments"
+
+
+def choose_workflows(state: MigrationState, step: MigrationStep, files: Sequence[str]) -> list[str]:
+    """Return the workflows to which a step applies: `files` and those linked to them, or else all that qualify."""
+    assessments, touched = state.assessments, state.list_touched()
+    for file in files:
+        if file not in assessments and file not in touched:
+            raise NotFound(f"{state.repository.name} has no workflow {file}", suggest_names(file, assessments))
+        if step != "undo" and file in assessments and (obstacles := assessments[file].obstacles):
+            raise UserError(
+                f"{file} has to stay on the forge: {'; '.join(obstacles)}", "see: coterie repository migrate"
+            )
+    linked = state.find_linked([file for file in files if file in assessments])
+    named = list(dict.fromkeys((*files, *linked) if files else (*assessments, *touched)))
+    if step == "undo":
+        return [file for file in named if file in touched or state.get_mode(file) == "shadow"]
+    possible = [file for file in named if file in assessments and not assessments[file].obstacles]
+    if step == "shadow":
+        return [file for file in possible if _may_shadow(state, file, is_named=file in files)]
+    disabled, interrupted = set(state.list_disabled()).difference(files), state.list_interrupted()
+    return [
+        file
+        for file in possible
+        if file not in disabled
+        and (state.get_mode(file) != "moved" or state.forge_states.get(file) == "active" or file in interrupted)
+    ]
+
+
+def _may_shadow(state: MigrationState, file: str, *, is_named: bool) -> bool:
+    """Shadowing stops a workflow's real runs here, so the forge must be known to run it."""
+    mode, forge_state = state.get_mode(file), state.forge_states.get_effective(file)
+    return mode != "moved" and (forge_state == "active" or (forge_state == "unknown" and (is_named or mode != "run")))
+
+
+def list_staying(state: MigrationState) -> list[str]:
+    """Return the workflows that have to stay on the forge, but also run here, unless a branch rule relies on that."""
+    return [
+        file
+        for file, item in state.assessments.items()
+        if item.obstacles
+        and (state.get_mode(file), state.forge_states.get_effective(file)) == ("run", "active")
+        and not state.find_required_own_name(file)
+    ]
+
+
+def list_move_warnings(handover: Handover) -> Iterator[str]:
+    state, chosen = handover.state, [handover.state.assessments[file] for file in handover.files]
+    unknown = [file for file in handover.files if state.forge_states.get(file) == "unknown"]
+    if unknown and state.repository.host_type == "forgejo":
+        yield (
+            f"the forge's API can neither show nor change whether it runs {', '.join(unknown)}: disable them on its "
+            "Actions page before the move, and use -w to leave out any that should not run at all"
+        )
+    if disabled := [file for file in state.list_disabled() if state.get_mode(file) != "run"]:
+        if named := ", ".join(file for file in disabled if file in handover.files):
+            yield f"these workflows are disabled on the forge, and will start running here: {named}"
+        if others := ", ".join(file for file in disabled if file not in handover.files):
+            yield f"these workflows are disabled on the forge, and move only if you name them with -w: {others}"
+    if handover.list_bound():
+        url = build_token_url(state.repository.server_url, state.repository.full_name, administration="write")
+        yield (
+            "the move changes the source of a required check, which takes write access to Administration; an "
+            "administrator's `gh auth login` has it; if your App lacks it, add it under Permissions in the App's "
+            f"settings; or use this token: {url}"
+        )
+    for item in chosen:
+        if item.pushes_without_permission and not (item.has_own_secrets or handover.grants_write):
+            yield (
+                f"{item.file} pushes, but its token would be read-only; give it `permissions: {{contents: write}}`, "
+                "or use: coterie repository add --default-permissions write"
+            )
+    checking = [item.file for item in chosen if any(trigger.event == "pull_request" for trigger in item.triggers)]
+    if checking and not _can_run_forks(handover.sync.replica):
+        yield (
+            f"no member accepts untrusted code, so pull requests from forks and Dependabot would wait for "
+            f"{', '.join(checking)}; on a member that runs jobs, see: coterie doctor"
+        )
+    if state.rules is None:
+        yield "the token cannot read the branch rules, so check that none is bound to the forge's Actions"
+
+
+def _can_run_forks(replica: ReplicaQueries) -> bool:
+    policies = map(replica.capacity.get_policy, replica.members.find_with_role("work"))
+    return any(policy.untrusted and policy.sandbox_gap in ("", "containers") for policy in policies)

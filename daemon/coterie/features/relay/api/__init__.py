@@ -1,0 +1,1 @@
+"""Forwards a job's REST and GraphQL requests to the forge."""

@@ -1,0 +1,1 @@
+"""Serves Git and Git LFS to a job."""

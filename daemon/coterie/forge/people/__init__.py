@@ -1,1 +1,0 @@
-"""People: what the users of a forge may do, and the actions that a member takes on their behalf."""

@@ -1,5 +1,0 @@
-"""Self-hosted runners for a forge's job queue, scaled to the number of waiting jobs.
-
-`fleet.py` makes the scaling decisions and does no I/O. The `RunnerBackend` protocol in `ports.py` abstracts where
-runners run.
-"""

@@ -1,1 +1,0 @@
-"""The analyses behind `preflight.py`: what the steps of a job will run, and what this machine provides to them."""

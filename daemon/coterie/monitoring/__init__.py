@@ -1,1 +1,0 @@
-"""Notifications, pings, alert metrics and health checks."""
