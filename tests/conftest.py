@@ -11,7 +11,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+import coterie.node.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
 from coterie.cli.main import GC_THRESHOLD
 from nightly.plugin import ProgressPlugin
 from support.browser import Browser, get_browser

@@ -16,7 +16,7 @@ if __name__ == "__main__":
 from bench.bench_store import time_bare_commits, time_call
 from bench.figures import Effort, Figure, main
 from bench.histories import START_MS, History, make_history
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event
 

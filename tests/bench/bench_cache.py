@@ -21,7 +21,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.runner.caches import compute_cache_version
+from coterie.actions.runner.caches import compute_cache_version
 from coterie_protocols.clock.ops import Cache
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 

@@ -23,12 +23,12 @@ from bench.bench_store import time_bare_checks, time_bare_commits
 from bench.figures import Effort, Figure, main
 from bench.histories import continue_history
 from bench.testnets import Stamp, make_client, restart_timed, stop_and_read_stamps, timed_testnet, wait_until
-from coterie.admin.testnet.processes import stop_daemons
-from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie.app.init_and_join import IDENTITY_FILE
-from coterie.network.identity_file import load_or_create_identity
-from coterie.network.messaging.framing import LENGTH_BYTES
-from coterie.store.sqlite import SqliteStore
+from coterie.app.testnet.processes import stop_daemons
+from coterie.app.testnet.state import PeerState, TestnetState
+from coterie.node.network.identity_file import load_or_create_identity
+from coterie.node.network.messaging.framing import LENGTH_BYTES
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.errors import UserError
 

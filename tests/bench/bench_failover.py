@@ -18,8 +18,8 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import make_client, render_config, submit, testnet, wait_until, wait_until_finished
-from coterie.admin.testnet.processes import find_process, start_daemon
-from coterie.admin.testnet.state import PeerState, TestnetState
+from coterie.app.testnet.processes import find_process, start_daemon
+from coterie.app.testnet.state import PeerState, TestnetState
 from coterie_protocols.errors import UserError
 from coterie_protocols.presence.announcer import HEARTBEATS_PER_LEASE
 from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR

@@ -17,7 +17,7 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, main
 from bench.histories import make_history
 from coterie.app.snapshot_file import SnapshotFile
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.replica.replica import Replica

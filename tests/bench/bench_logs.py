@@ -17,7 +17,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.runner.output.logs import FileLogs
+from coterie.actions.runner.output.logs import FileLogs
 from coterie_protocols.effects import StartTask
 from support.runner_harness import RUN, RunnerHarness, get_wall_ms, make_single_job_workflow
 

@@ -18,7 +18,7 @@ if __name__ == "__main__":
 from bench.bench_store import time_bare_checks, time_bare_commits
 from bench.figures import Effort, Figure, main
 from bench.histories import History, make_history
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.clock import EmptyEventReader
 from coterie_protocols.clock.event import Event
 from coterie_protocols.effects import Save

@@ -17,7 +17,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+import coterie.node.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
 
 # isort: split
 import psutil
@@ -32,7 +32,7 @@ from bench.bench_idle import ResourceUsage, measure_usage
 from bench.figures import Effort, Figure, main
 from contracts.libp2p_node import open_libp2p_node, wait_until_connected
 from coterie.app.init_and_join import IDENTITY_FILE, init_coterie, join
-from coterie.network.identity_file import load_or_create_identity
+from coterie.node.network.identity_file import load_or_create_identity
 from coterie.settings.settings import Settings
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid

@@ -17,7 +17,7 @@ from bench.bench_catchup import store_events, write_history
 from bench.bench_idle import measure_usage
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import make_client, render_config, submit, testnet, wait_until, wait_until_finished
-from coterie.admin.testnet.processes import start_daemon, stop_daemons
+from coterie.app.testnet.processes import start_daemon, stop_daemons
 from coterie.client.calls.client import Client
 from coterie.features.dashboard.files import StaticFiles
 from coterie.system.wall_clock import unix_ms

@@ -35,7 +35,7 @@ from bench.bench_webhook import deliver, deliver_push, serve_webhooks
 from bench.figures import Effort, Figure, main
 from bench.installations import ROOT, Installation
 from bench.testnets import wait_until
-from coterie.runner.spare_preparer import IDLE_S
+from coterie.actions.runner.spare_preparer import IDLE_S
 from support.git_repository import WorkTree
 
 PULL_REQUESTS: Final = {Effort.QUICK: 3, Effort.NORMAL: 20, Effort.LONG: 50}

@@ -15,9 +15,9 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.runner.output.masks import Masker
-from coterie.runner.reports.search import ReportSearch
-from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.actions.runner.output.masks import Masker
+from coterie.actions.runner.reports.search import ReportSearch
+from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from coterie_protocols.scheduling.step_records import JobSteps, encode_steps
 
 COUNT: Final = 100_000

@@ -27,7 +27,7 @@ from bench.testnets import (
     wait_until,
     wait_until_finished,
 )
-from coterie.admin.testnet.state import TestnetState
+from coterie.app.testnet.state import TestnetState
 
 SUBMISSIONS = {Effort.QUICK: 15, Effort.NORMAL: 100, Effort.LONG: 300}
 PEERS = 3

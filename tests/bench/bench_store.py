@@ -19,8 +19,8 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.store.database import BUSY_TIMEOUT_S
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.database import BUSY_TIMEOUT_S
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event, Tip, create_signed_event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.clock.ops import Claim, Genesis, RunId
 from coterie_protocols.identity import PeerId, SigningKey

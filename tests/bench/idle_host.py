@@ -8,7 +8,7 @@ Connects to the addresses, prints its own address, and idles until standard inpu
 import sys
 from typing import Any, cast
 
-import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+import coterie.node.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
 
 # isort: split
 import trio
@@ -20,7 +20,7 @@ from libp2p.pubsub.pubsub import Pubsub
 from libp2p.tools.anyio_service import background_trio_service
 
 from coterie.app.log import configure_log
-from coterie.network.addresses import Multiaddr
+from coterie.node.network.addresses import Multiaddr
 
 TOPIC = "idle"
 HEARTBEAT_S = 1

@@ -24,10 +24,10 @@ if __name__ == "__main__":
 
 from coterie.app.event_loop import BootClock
 from coterie.app.log import configure_log
-from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.network.settings import NetworkSettings
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer, PeerSettings
+from coterie.node.network.adapter import Libp2pNetwork, open_network
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.peer.peer import Peer, PeerSettings
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.encoding import Cid

@@ -15,9 +15,9 @@ from unittest.mock import patch
 
 import psutil
 
-from coterie.admin.testnet import lifecycle
-from coterie.admin.testnet.processes import read_log_tail, stop_daemons
-from coterie.admin.testnet.state import CONFIG_FILE, PeerState, TestnetState
+from coterie.app.testnet import lifecycle
+from coterie.app.testnet.processes import read_log_tail, stop_daemons
+from coterie.app.testnet.state import CONFIG_FILE, PeerState, TestnetState
 from coterie.client.calls.client import Client, Document
 
 POLL_S: Final = 0.002
@@ -123,7 +123,7 @@ def render_config(state: TestnetState) -> Path:
 
 
 def _start_timed_daemon(peer: PeerState, config: Path) -> PeerState:
-    """Replacement for `coterie.admin.testnet.processes.start_daemon` that starts timed_daemon.py."""
+    """Replacement for `coterie.app.testnet.processes.start_daemon` that starts timed_daemon.py."""
     arguments = [sys.executable, str(_TIMED_DAEMON), "up", "--data-dir", peer.dir, "--socket", peer.socket]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
     with peer.log.open("ab") as log:

@@ -19,11 +19,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from unittest.mock import patch
 
+from coterie.actions.runner.runner import LocalRunner
 from coterie.app import app, components
 from coterie.cli.main import main
-from coterie.ports.tasks import ArtifactStore, LogWriter
-from coterie.runner.runner import LocalRunner
-from coterie.store.sqlite import SqliteStore
+from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Submit
 from coterie_protocols.effects import Broadcast, Effect, Send, StartTask

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from coterie.local.store.directories import RUN_FILE
+from coterie.app.local.store.directories import RUN_FILE
 
 RUN_S_MAX = 120.0
 LABELS = ("macos-latest",)
@@ -78,4 +78,4 @@ def run_case(case: Mapping[str, Any], workdir: Path, *extra_arguments: str) -> d
 
 
 def _list_run_files(state: Path) -> list[Path]:
-    return list(state.glob(f"coterie/local/*/{RUN_FILE}"))
+    return list(state.glob(f"coterie/app/local/*/{RUN_FILE}"))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.ports.tasks import ArtifactStore
+from coterie.node.ports.tasks import ArtifactStore
 from coterie_protocols.clock.ops import Artifact, Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError

@@ -4,16 +4,16 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from contracts.hostile_peer import register_protocol
-from coterie.network.addresses import PeerInfo
-from coterie.network.discovery.dht import PROTOCOL
-from coterie.network.discovery.kademlia import (
+from coterie.node.network.addresses import PeerInfo
+from coterie.node.network.discovery.dht import PROTOCOL
+from coterie.node.network.discovery.kademlia import (
     MESSAGE_BYTES_MAX,
     KadKind,
     KadMessage,
     decode_kad_untrusted,
     encode_kad,
 )
-from coterie.network.messaging.framing import MessageReader
+from coterie.node.network.messaging.framing import MessageReader
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:

@@ -13,14 +13,14 @@ from libp2p.peer.id import ID
 from libp2p.stream_muxer.exceptions import MuxedStreamError
 
 from contracts.libp2p_node import SETTINGS, Libp2pNode, make_node_key
-from coterie.network.addresses import Multiaddr
-from coterie.network.host.gating import Trust
-from coterie.network.host.hardening import HostPolicy, make_host
-from coterie.network.messaging.framing import StreamBroken, open_stream
-from coterie.network.report import LiveCounters
-from coterie.network.settings import NetworkSettings
-from coterie.network.transport.admission import HostAdmission
-from coterie.network.transport.connection import get_transport
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.host.gating import Trust
+from coterie.node.network.host.hardening import HostPolicy, make_host
+from coterie.node.network.messaging.framing import StreamBroken, open_stream
+from coterie.node.network.report import LiveCounters
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.network.transport.admission import HostAdmission
+from coterie.node.network.transport.connection import get_transport
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from contracts.network_contract import NetworkNode
-from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.network.settings import NetworkSettings
-from coterie.ports.blobs import Blocks
-from coterie.ports.network import KnownPeer, PeerStore
+from coterie.node.network.adapter import Libp2pNetwork, open_network
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.ports.blobs import Blocks
+from coterie.node.ports.network import KnownPeer, PeerStore
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.stimuli import PeerConnected

@@ -1,4 +1,4 @@
-"""Contract tests for `coterie.ports.network.Network`, independent of the transport.
+"""Contract tests for `coterie.node.ports.network.Network`, independent of the transport.
 
 A test module provides the `pair` fixture: two connected members of one coterie that know each other's addresses.
 """
@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 import pytest
 import trio
 
-from coterie.ports.network import Network, Unreachable
+from coterie.node.ports.network import Network, Unreachable
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import FrameReceived, GossipReceived, PeerConnected, PeerDisconnected, Stimulus

@@ -8,8 +8,8 @@ import pytest
 
 from contracts.libp2p_node import SETTINGS, Libp2pNode, wait_until_connected
 from contracts.network_contract import poll_until
-from coterie.network.reachability import monitor
-from coterie.network.relaying import reservations, service
+from coterie.node.network.reachability import monitor
+from coterie.node.network.relaying import reservations, service
 from coterie_protocols.identity import PeerId
 
 UNDIALABLE_SETTINGS: Final = replace(SETTINGS, announce=("/ip4/127.0.0.1/tcp/9",))

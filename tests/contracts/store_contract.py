@@ -15,7 +15,7 @@ from contracts.event_factory import (
     make_next_event,
     make_signing_key,
 )
-from coterie.ports.events import Store
+from coterie.node.ports.events import Store
 from coterie_protocols.clock.event import Event, Frontier, Tip, decode_event_untrusted, shorten_frontier
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.encoding import get_event_digest

@@ -24,14 +24,14 @@ from structlog.testing import capture_logs
 
 from contracts.hostile_peer import HostilePeer, open_hostile_peer, write_raw_frames
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
-from coterie.network.addresses import Multiaddr
-from coterie.network.bitswap.messages import PROTOCOL as BITSWAP_PROTOCOL
-from coterie.network.bitswap.messages import Want, encode_responses, encode_wants
-from coterie.network.host.gating import REQUIRED_TRUST
-from coterie.network.messaging.frames import FRAMES_PROTOCOL
-from coterie.network.messaging.framing import FrameReader, StreamBroken, encode_frame
-from coterie.network.messaging.gossip import derive_topic
-from coterie.network.transport.connection import get_transport
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.bitswap.messages import PROTOCOL as BITSWAP_PROTOCOL
+from coterie.node.network.bitswap.messages import Want, encode_responses, encode_wants
+from coterie.node.network.host.gating import REQUIRED_TRUST
+from coterie.node.network.messaging.frames import FRAMES_PROTOCOL
+from coterie.node.network.messaging.framing import FrameReader, StreamBroken, encode_frame
+from coterie.node.network.messaging.gossip import derive_topic
+from coterie.node.network.transport.connection import get_transport
 from coterie_protocols.errors import BadMessage
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from libp2p.peer.id import ID
 
 from contracts.libp2p_node import SETTINGS, Libp2pNode, make_node_key, open_libp2p_node
 from contracts.network_contract import DEADLINE_S
-from coterie.network.messaging.gossip import derive_topic
+from coterie.node.network.messaging.gossip import derive_topic
 from coterie_protocols.stimuli import GossipReceived, PeerConnected
 from interop.js_process import JsProcess, js_process
 

@@ -10,7 +10,7 @@ import trio
 from contracts.libp2p_node import SETTINGS, Libp2pNode, open_libp2p_node, wait_until_connected
 from contracts.network_contract import poll_until
 from coterie.app.init_and_join import init_coterie, join
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.identity import PeerId
 from interop.kubo import Kubo, kubo_node
 from support.real_daemon import DaemonProcess, kill_on_exit, until

@@ -13,8 +13,8 @@ from libp2p.peer.id import ID
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import SETTINGS, open_libp2p_node
 from contracts.network_contract import poll_until
-from coterie.network.addresses import Multiaddr
-from coterie.network.connections.dialer import format_root_cause
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.connections.dialer import format_root_cause
 from coterie.settings.settings_file import read_network_key
 from coterie_protocols.stimuli import PeerConnected
 from interop.kubo import Kubo, kubo_node

@@ -11,7 +11,7 @@ from libp2p.peer.id import ID
 from contracts.hostile_peer import open_hostile_peer
 from contracts.libp2p_node import SETTINGS, open_libp2p_node
 from contracts.network_contract import DEADLINE_S
-from coterie.network.addresses import Multiaddr
+from coterie.node.network.addresses import Multiaddr
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import PeerConnected
 from interop.kubo import kubo_node

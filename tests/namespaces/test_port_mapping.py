@@ -22,9 +22,9 @@ needs_miniupnpc = pytest.mark.skipif(
 MAP = """
 import structlog, sys, trio
 from random import Random
-from coterie.network.connections.network_changes import find_default_gateway
-from coterie.network.reachability.port_mapping.forwarding import create_mappers
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.connections.network_changes import find_default_gateway
+from coterie.node.network.reachability.port_mapping.forwarding import create_mappers
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 
 async def main():
@@ -41,9 +41,9 @@ trio.run(main)
 RENEW = """
 import trio
 from random import Random
-from coterie.network.own_addresses import OwnAddresses
-from coterie.network.reachability.port_mapping.forwarding import PortMappingService, create_mappers
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.own_addresses import OwnAddresses
+from coterie.node.network.reachability.port_mapping.forwarding import PortMappingService, create_mappers
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 
 settings = NetworkSettings(coterie=Cid(""), mapping_lifetime_s=8)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
+from coterie.app.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
 
 ROOT = Path(__file__).resolve().parents[2]
 RECIPE = ROOT / ".ci" / "package"

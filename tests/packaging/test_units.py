@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
-from coterie.admin.install.unit_files import find_units_dir
 from coterie.app.init_and_join import MEMBERSHIP_FILE
+from coterie.app.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
+from coterie.app.install.unit_files import find_units_dir
 
 UNITS = Path(__file__).resolve().parents[2] / "systemd"
 EXPOSURE_MAX = 3.7  # rated "OK"; 0.7 of it comes from the namespaces that job sandboxes need

@@ -9,8 +9,8 @@ from heapq import heappop, heappush
 from random import Random
 from typing import Final
 
-from coterie.network.connections.targets import select_ring_peers
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.connections.targets import select_ring_peers
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.clock.event import Event, shorten_frontier
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.effects import Aliases, Broadcast, Effect, Save, Send, SendEvents, UseAliases

@@ -9,12 +9,12 @@ from typing import Protocol
 import trio
 
 from coterie.cluster.runs.plan_reader import StoredPlans
-from coterie.network.connections.address_book import AddressBook
-from coterie.peer.blob_download import ActiveFetch
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import PROMISES_KEY, Peer, PeerSettings
-from coterie.ports.tasks import Launcher
-from coterie.store.errors import StoreFailed
+from coterie.node.network.connections.address_book import AddressBook
+from coterie.node.peer.peer import PROMISES_KEY, Peer, PeerSettings
+from coterie.node.ports.tasks import Launcher
+from coterie.node.store.errors import StoreFailed
+from coterie.node.transfer.blob_download import ActiveFetch
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.clock import EventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import Register, RunId, Submit, Unregister

@@ -7,11 +7,11 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import assert_never
 
-from coterie.peer.disk_quotas import DiskQuotas
-from coterie.peer.fetch_server import CHUNK_BYTES, await_blob
-from coterie.ports.blobs import BlobRemoval, Blobs
-from coterie.ports.network import Serve
-from coterie.ports.tasks import LogWriter
+from coterie.node.ports.blobs import BlobRemoval, Blobs
+from coterie.node.ports.network import Serve
+from coterie.node.ports.tasks import LogWriter
+from coterie.node.transfer.disk_quotas import DiskQuotas
+from coterie.node.transfer.fetch_server import CHUNK_BYTES, await_blob
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from coterie.store.errors import StoreFailed
+from coterie.node.store.errors import StoreFailed
 from coterie_protocols.clock.event import DIGEST_BYTES, Event, Header, ShortFrontier, Tip, hash_author
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.encoding import Cid, get_event_digest

@@ -15,8 +15,8 @@ from typing import Final, cast
 
 import trio
 
-from coterie.network.connections.address_book import AddressBook
-from coterie.ports.network import Deliver, Serve, Unreachable
+from coterie.node.network.connections.address_book import AddressBook
+from coterie.node.ports.network import Deliver, Serve, Unreachable
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId

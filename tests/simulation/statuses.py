@@ -21,7 +21,7 @@ from coterie.forge.reporting.duties import RepositoryDuty
 from coterie.forge.reporting.reporter import CommitReporter
 from coterie.forge.reporting.senders import CommitStatusSender
 from coterie.forge.sync.added_poller import POLLERS, READY
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.scheduling.repositories import Repository, build_topic

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.ports.tasks import ArtifactStore, LogWriter
+from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.clock.decisions import Decision, Grant, compute_task_key
 from coterie_protocols.clock.ops import Artifact, Rerun, RunId, TaskSpec
 from coterie_protocols.effects import StartTask

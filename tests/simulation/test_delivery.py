@@ -18,7 +18,7 @@ from coterie.forge.repositories import recorder
 from coterie.forge.repositories.fork_approvals import find_request
 from coterie.forge.repositories.pull_requests import PullRequestSync
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
-from coterie.peer import event_streams
+from coterie.node.peer import event_streams
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.errors import TryLater
 from coterie_protocols.replica import partial_snapshots, pruning

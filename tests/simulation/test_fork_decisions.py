@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
-from coterie.peer import running_tasks
-from coterie.peer.running_tasks import RunningTasks
-from coterie.ports.tasks import ArtifactStore, LogWriter
+from coterie.node.peer import running_tasks
+from coterie.node.peer.running_tasks import RunningTasks
+from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.scheduling.approval import APPROVAL_JOB

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from coterie.peer import event_streams
+from coterie.node.peer import event_streams
 from coterie_protocols.clock.ops import Register
 from coterie_protocols.replica import partial_snapshots
 from simulation.checkers import require

@@ -12,7 +12,7 @@ from typing import Final, Literal, get_args
 import pytest
 import trio
 
-from coterie.ports.tasks import ArtifactStore, LogWriter
+from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.effects import StartTask
 from coterie_protocols.resources import GIB, NO_RESOURCES, MachineStatus, Resources

@@ -14,7 +14,7 @@ from coterie.features.oidc.keys import KeyFile
 from coterie.features.oidc.read_barrier import ReadBarrier
 from coterie.features.oidc.service import OidcService
 from coterie.features.oidc.signer import TOKEN_S, SigningReply, SigningRequest
-from coterie.ports.network import Unreachable
+from coterie.node.ports.network import Unreachable
 from coterie_protocols.errors import TryLater
 from simulation.faults import Fault, Partition, Pause
 from simulation.runner import Work

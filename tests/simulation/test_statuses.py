@@ -12,7 +12,7 @@ from coterie.forge.reporting.duties import RepositoryDuty
 from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, RETRY_S_MAX, Reconciler
 from coterie.forge.reporting.reporter import RECENT_MS, TICK_S, CommitReporter
 from coterie.forge.sync.added_poller import POLLERS, READY
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.sync.messages import FINALITY_VERSION
 from simulation.checkers import CheckFailed

@@ -9,7 +9,7 @@ from math import inf
 import pytest
 import trio
 
-from coterie.peer.blob_download import BlobDownload
+from coterie.node.transfer.blob_download import BlobDownload
 from coterie_protocols.clock.ops import Artifact, Cache, TaskSpec
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from coterie_protocols.scheduling.blob_replication import BlobReplication
@@ -147,7 +147,7 @@ def passes_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(FakeRunner, "run", run_with_files)
     monkeypatch.setattr(MemoryFiles, "get_path", lambda self, cid: None)
-    monkeypatch.setattr("coterie.peer.artifact_store.mark_used", lambda path: None)
+    monkeypatch.setattr("coterie.node.peer.artifact_store.mark_used", lambda path: None)
 
 
 def simulate_pipeline(
@@ -294,7 +294,7 @@ def simulate_later_runs(
 
     monkeypatch.setattr(FakeRunner, "run", run_with_file)
     monkeypatch.setattr(MemoryFiles, "get_path", lambda self, cid: None)
-    monkeypatch.setattr("coterie.peer.artifact_store.mark_used", lambda path: None)
+    monkeypatch.setattr("coterie.node.peer.artifact_store.mark_used", lambda path: None)
     select = BlobReplication._select_result_blobs
 
     def select_on_founder(self, event, op, *arguments, **options):

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.stimuli import TaskResult
 from simulation.end import check_final_state
 from simulation.faults import Crash, Delay, Fault, Partition, Restart

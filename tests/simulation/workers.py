@@ -8,8 +8,8 @@ import trio
 
 from coterie.cluster.tasks.fencing import Caller
 from coterie.cluster.tasks.tasks import TaskNotHeld, TaskService
-from coterie.peer.peer import Peer
-from coterie.peer.worker_tasks import INPUT
+from coterie.node.peer.peer import Peer
+from coterie.node.peer.worker_tasks import INPUT
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.effects import StartTask
 from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task

@@ -21,8 +21,8 @@ if __name__ == "__main__":
 
 from bench.figures import exit_on_signal
 from bench.testnets import make_client, render_config, testnet
-from coterie.admin.testnet.processes import find_process, start_daemon
-from coterie.admin.testnet.state import PeerState, TestnetState
+from coterie.app.testnet.processes import find_process, start_daemon
+from coterie.app.testnet.state import PeerState, TestnetState
 from coterie.client.calls.client import Client
 from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError

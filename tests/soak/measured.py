@@ -9,7 +9,7 @@ from typing import Final
 
 import psutil
 
-from coterie.admin.testnet.state import PeerState
+from coterie.app.testnet.state import PeerState
 from soak.levels import Trend, fit_trend
 
 MEMORY: Final = "memory"

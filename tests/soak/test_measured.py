@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.testnet.state import PeerState
+from coterie.app.testnet.state import PeerState
 from soak.measured import ResourceSamples, report_verdicts
 
 SAMPLES = 40

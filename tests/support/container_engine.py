@@ -11,8 +11,8 @@ from io import BytesIO
 from pathlib import Path
 from unittest.mock import patch
 
-from coterie.runner.containers import engine as engine_module
-from coterie.runner.containers.engine import Engine, find_engine
+from coterie.actions.runner.containers import engine as engine_module
+from coterie.actions.runner.containers.engine import Engine, find_engine
 from support.tools import report_missing_privilege, report_missing_tool, require_tool
 
 IMAGE = "localhost/coterie-test:1"

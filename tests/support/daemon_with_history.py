@@ -6,8 +6,8 @@ from typing import Final
 
 from bench.histories import make_founder_history
 from coterie.app.init_and_join import IDENTITY_FILE, init_coterie, read_membership
-from coterie.network.identity_file import load_identity
-from coterie.store.sqlite import SqliteStore
+from coterie.node.network.identity_file import load_identity
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from support.real_daemon import DaemonProcess
 

@@ -10,18 +10,18 @@ from typing import Literal
 
 import trio
 
+from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.output.step_records import StepResult
+from coterie.actions.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
+from coterie.actions.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.actions.source.tree import pack_for_run
+from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.client.debugging import DebugClient
 from coterie.formats.debug_protocol import Data, DebugChannel, Request, touches_job
-from coterie.local.local_artifact_store import LocalArtifactStore
-from coterie.ports.debugger import PausedJob, PauseRules
-from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.output.step_records import StepResult
-from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
-from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
-from coterie.sandbox.isolation.isolation import IsolationSettings, Level
-from coterie.source.tree import pack_for_run
+from coterie.node.ports.debugger import PausedJob, PauseRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata

@@ -14,18 +14,18 @@ import trio
 import trio.testing
 from pydantic_core import to_json
 
+from coterie.app.local.execute import execute_local_run
+from coterie.app.local.preparation import prepare_local_run
+from coterie.app.local.request import RunRequest
+from coterie.app.local.store.directories import LOGS, LocalRun
+from coterie.app.local.store.run_file import SavedJob, SavedRun
+from coterie.app.local.store.views import describe_run
 from coterie.cli.local.actions_run import _summarize
 from coterie.cli.render import run_list
 from coterie.cli.render.run_reporter import SilentReporter
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.views import RunView
-from coterie.local.execute import execute_local_run
-from coterie.local.preparation import prepare_local_run
-from coterie.local.request import RunRequest
-from coterie.local.store.directories import LOGS, LocalRun
-from coterie.local.store.run_file import SavedJob, SavedRun
-from coterie.local.store.views import describe_run
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.run_tasks import get_effective_status

@@ -18,7 +18,7 @@ from coterie.engine.executor.state import ExecutionObserver
 from coterie.engine.service.service import ExecutionService, ExecutionsSettings, ExecutionSubmission
 from coterie.engine.service.views import ExecutionView
 from coterie.features.dashboard.dashboard import Dashboard
-from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.blobs.file_blobs import FileBlobs
 from support.fake_daemon import FakeDaemon, FakeNetworkReporter, build_extensions
 from support.fake_overview import FakeOverview
 from support.fake_triggers import FakeTriggers

@@ -16,6 +16,7 @@ from coterie.api.socket_file import open_control_socket
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
 from coterie.cluster.runs.steps import strip_summaries
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.triggers.views import TriggerServices
@@ -36,9 +37,8 @@ from coterie.features.dashboard.dashboard import Dashboard
 from coterie.features.dashboard.routes import add_dashboard_routes
 from coterie.features.migration.routes import add_migration_routes
 from coterie.features.monitoring.routes import add_notification_routes, check_notifications
-from coterie.network.own_addresses import OwnAddress
-from coterie.network.report import ConnectionsReport, NetworkReport
-from coterie.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
+from coterie.node.network.own_addresses import OwnAddress
+from coterie.node.network.report import ConnectionsReport, NetworkReport
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater
 from coterie_protocols.formats.unixfs import compute_file_cid

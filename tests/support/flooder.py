@@ -18,7 +18,7 @@ from typing import Any, Final, cast
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+import coterie.node.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
 
 # isort: split
 import trio
@@ -28,8 +28,8 @@ from libp2p.utils import encode_varint_prefixed
 
 from contracts.hostile_peer import open_hostile_peer, write_raw_frames
 from coterie.app.log import configure_log
-from coterie.network.addresses import Multiaddr, split_multiaddr
-from coterie.network.transport.connection import get_transport
+from coterie.node.network.addresses import Multiaddr, split_multiaddr
+from coterie.node.network.transport.connection import get_transport
 
 STREAMS: Final = 2_000
 MESSAGES_PER_S: Final = 1_000

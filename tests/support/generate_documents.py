@@ -43,7 +43,7 @@ RESPONSES = {
     "coterie.cluster.health_checks": "ChecksView",
     "coterie.features.monitoring.notifications.views": "NotificationsView NotificationTestView",
     "coterie.features.oidc.service": "OidcView",
-    "coterie.retention.views": "DiskView FreedView KeptRunView",
+    "coterie.cluster.retention.views": "DiskView FreedView KeptRunView",
 }
 """The views that clients read, by module. The views nested in them are included automatically."""
 RENAMED = {

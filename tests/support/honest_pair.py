@@ -19,7 +19,7 @@ import trio
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import fetch_all
 from coterie.app.log import configure_log
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.settings import NetworkSettings
 
 RESPONSE: Final = bytes(256 * 1024)
 """About the size of a few hundred events."""

@@ -5,8 +5,8 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from coterie.runner.containers.image_stores import ImageStore, StoredImage
-from coterie.runner.containers.store_directories import create_lock_files
+from coterie.actions.runner.images.image_stores import ImageStore, StoredImage
+from coterie.actions.runner.images.store_directories import create_lock_files
 
 
 def make_store(directory: Path, images: Mapping[str, tuple[int, int]], base_size: int = 0) -> ImageStore:

@@ -9,6 +9,9 @@ from tempfile import TemporaryDirectory
 
 import jwt
 
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
+from coterie.actions.runner.plans import RunPlanCache
 from coterie.cluster.oidc_signers import build_key_notes
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import plan_submission
@@ -19,13 +22,10 @@ from coterie.features.oidc.claims import ClaimResolver
 from coterie.features.oidc.keys import KeyFile
 from coterie.features.oidc.read_barrier import ReadBarrier
 from coterie.features.oidc.signer import Signer
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import MemberStreams
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings
-from coterie.runner.plans import RunPlanCache
+from coterie.node.peer.peer import Peer
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import MemberStreams
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.disk import write_file_durably
 from coterie_protocols.clock.ops import Note, Submit
 from coterie_protocols.identity import PeerId, SigningKey

@@ -11,11 +11,11 @@ import trio.testing
 
 from coterie.cluster.runs.plan_reader import StoredPlans
 from coterie.cluster.triggers.launcher import WorkflowLauncher
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer, PeerSettings
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import Unreachable
-from coterie.ports.tasks import ArtifactStore, Logs, LogWriter, Runner
+from coterie.node.peer.peer import Peer, PeerSettings
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import Unreachable
+from coterie.node.ports.tasks import ArtifactStore, Logs, LogWriter, Runner
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.event import Event
 from coterie_protocols.effects import Aliases, StartTask
 from coterie_protocols.encoding import Cid, blob_cid_from_digest

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
+from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles
-from coterie.runner.jobs.runner_settings import RunnerSettings
-from coterie.sandbox.isolation.isolation import Confinement, Isolation
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -55,7 +55,7 @@ def make_predictor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Predict:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
     monkeypatch.setattr(Machine, "has_program", lambda _, name: name in ("bash", "docker"))
-    monkeypatch.setattr("coterie.runner.containers.docker_client._SYSTEM_PLUGIN_DIRS", ())
+    monkeypatch.setattr("coterie.actions.runner.containers.docker_client._SYSTEM_PLUGIN_DIRS", ())
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setattr(Machine, "can_switch_users", False)
     monkeypatch.setattr(Machine, "podman_version", (4, 3, 1))

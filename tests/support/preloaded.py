@@ -26,7 +26,7 @@ from typing import NoReturn
 
 import click
 
-from coterie.sandbox.processes.system_calls import CLONE_NEWNET, enter_namespace
+from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNET, enter_namespace
 
 STDIO_COUNT = 3
 PRELOADED_MODULES = ("anyio._backends._trio", "coterie.app.app", "pydantic.v1", "rich.console", "rich.table")

@@ -11,6 +11,10 @@ from pathlib import Path
 import httpx
 import trio
 
+from coterie.actions.runner.jobs.contexts import JobAttempt, JobConfig
+from coterie.actions.runner.service.gateway import Gateway, open_gateway
+from coterie.actions.runner.service.gh_config import GhConfig
+from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from coterie.features.relay.connection import RelayConnection
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.grant import Grant
@@ -20,11 +24,7 @@ from coterie.forge.api import REQUEST_S_MAX
 from coterie.forge.hosts import Host
 from coterie.forge.tokens import Token
 from coterie.forge.write_budget import WriteBudget
-from coterie.ports.relay import JobToken
-from coterie.runner.jobs.contexts import JobAttempt, JobConfig
-from coterie.runner.service.gateway import Gateway, open_gateway
-from coterie.runner.service.gh_config import GhConfig
-from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.node.ports.relay import JobToken
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow

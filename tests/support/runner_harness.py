@@ -9,13 +9,13 @@ from textwrap import indent
 import psutil
 import trio
 
-from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.runner import LocalRunner, TaskServices
-from coterie.sandbox.isolation.job_processes import Grace
-from coterie.source.tree import pack_source
-from coterie.store.blobs import FileBlobs
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.runner import LocalRunner, TaskServices
+from coterie.actions.sandbox.isolation.job_processes import Grace
+from coterie.actions.source.tree import pack_source
+from coterie.node.peer.artifact_store import BlobArtifactStore
+from coterie.node.store.blobs import FileBlobs
 from coterie_protocols.clock.ops import Placement, RunId, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid

@@ -6,6 +6,12 @@ from pathlib import Path
 
 import trio
 
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.output.logs import FileLogs
+from coterie.actions.runner.runner import LocalRunner
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
 from coterie.cluster.runs.submission import Submitter
@@ -13,13 +19,7 @@ from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import RunView
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.output.logs import FileLogs
-from coterie.runner.runner import LocalRunner
-from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.store.blobs import BlobStore
+from coterie.node.store.blobs import BlobStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION

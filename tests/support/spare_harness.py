@@ -4,10 +4,10 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.spare_preparer import SparePreparer
-from coterie.sandbox.isolation.isolation import IsolationSettings, Level
-from coterie.sandbox.isolation.strict import StrictSettings
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.spare_preparer import SparePreparer
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.actions.sandbox.isolation.strict import StrictSettings
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.scheduling.step_records import decode_steps_untrusted

@@ -13,8 +13,8 @@ import pytest
 
 from coterie.app import init_and_join
 from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE
-from coterie.store.blobs.blob_store import BlobStore
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.blobs.blob_store import BlobStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from support.hint_follower import Output, Shell
 from support.real_daemon import START_S_MAX, until

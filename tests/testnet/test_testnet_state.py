@@ -10,9 +10,9 @@ import psutil
 import pytest
 import yaml
 
-from coterie.admin.testnet.lifecycle import SETTINGS
-from coterie.admin.testnet.processes import find_process, stop_daemons
-from coterie.admin.testnet.state import STATE_FILE, create_state, load_state
+from coterie.app.testnet.lifecycle import SETTINGS
+from coterie.app.testnet.processes import find_process, stop_daemons
+from coterie.app.testnet.state import STATE_FILE, create_state, load_state
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 from coterie_protocols.errors import NotFound, UserError
 
@@ -86,7 +86,7 @@ def test_reused_pid_is_not_signaled(tmp_path: Path) -> None:
 def test_process_that_ignores_sigterm_is_killed_with_its_children(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from coterie.admin.testnet import processes
+    from coterie.app.testnet import processes
 
     monkeypatch.setattr(processes, "TERM_TIMEOUT_S", 0.1)
     code = "import signal, subprocess, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); "

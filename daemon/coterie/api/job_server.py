@@ -25,7 +25,7 @@ from coterie.api.routing import Routes
 from coterie.api.socket_file import BACKLOG
 from coterie.cluster.tasks.job_tasks import JobTasks
 from coterie.cluster.tasks.tasks import TaskService
-from coterie.ports.job_api import JobIdentity
+from coterie.node.ports.job_api import JobIdentity
 from coterie.system.disk import translate_disk_errors
 from coterie.system.locations import JOB_TOKEN_VARIABLE, shorten_socket_path
 from coterie_protocols.errors import NotAllowed

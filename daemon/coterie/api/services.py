@@ -11,6 +11,7 @@ from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.health_checks import CheckView
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.retention.disk import DiskService
 from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.secrets.shared_service import SharedValueService
@@ -18,7 +19,6 @@ from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
-from coterie.retention.disk import DiskService
 from coterie.settings.reloader import SettingsReloader
 
 Server = Callable[[Api], Awaitable[None]]

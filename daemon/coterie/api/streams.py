@@ -12,7 +12,7 @@ import trio
 from starlette.responses import Response
 from starlette.types import Message, Receive, Scope, Send
 
-from coterie.peer.fetch_server import closing
+from coterie.node.transfer.fetch_server import closing
 
 StreamSource = Callable[[], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 

@@ -12,6 +12,10 @@ from pathlib import Path
 import structlog
 import trio
 
+from coterie.actions.runner.containers.engine import Engine, NoEngine, SlowEngine
+from coterie.actions.runner.job_helpers.runner_program import detect_runner_labels
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.sandbox.isolation.strict import StrictUnavailable
 from coterie.api.server import serve as serve_control
 from coterie.api.socket_file import ControlSocket
 from coterie.app.components import DaemonComponents, build_components
@@ -32,18 +36,14 @@ from coterie.app.runner_settings import build_isolation_view
 from coterie.app.service_notify import SystemdNotifier
 from coterie.app.services import build_services
 from coterie.cluster.audit_log import JobAuditLog
-from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.network.identity_file import load_identity
-from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
-from coterie.runner.containers.engine import Engine, NoEngine, SlowEngine
-from coterie.runner.job_helpers.runner_program import detect_runner_labels
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.sandbox.isolation.strict import StrictUnavailable
+from coterie.node.network.adapter import Libp2pNetwork, open_network
+from coterie.node.network.identity_file import load_identity
+from coterie.node.store.blobs.blob_store import BlobStore
+from coterie.node.store.blobs.block_files import BlockFiles, BlockIndex
+from coterie.node.store.sqlite import SqliteStore
+from coterie.node.transfer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
-from coterie.store.blobs.blob_store import BlobStore
-from coterie.store.blobs.block_files import BlockFiles, BlockIndex
-from coterie.store.sqlite import SqliteStore
 from coterie.system.disk import record_version
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms

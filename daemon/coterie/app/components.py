@@ -9,6 +9,8 @@ from typing import Final
 
 import structlog
 
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.output.logs import FileLogs
 from coterie.app.data_directory import QUOTAS_FILE, has_run_before
 from coterie.app.peer_settings import (
     MachineProfile,
@@ -23,20 +25,18 @@ from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.engine.service.prometheus import EngineMetrics
 from coterie.engine.service.service import ExecutionService
 from coterie.engine.service.tracing import ExecutionTracer, open_tracing
-from coterie.peer.blob_download import ActiveFetch
-from coterie.peer.checks.signature_checks import SubprocessVerifier
-from coterie.peer.disk_quotas import DiskQuotas
-from coterie.peer.fetch_server import UploadProgress
-from coterie.peer.named_submitters import SubmitterResolver
-from coterie.peer.peer import PROMISES_KEY, Peer, PeerSettings
-from coterie.peer.task_log import ExecutionLog
-from coterie.peer.unfinished_tasks import UnfinishedTasks
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.output.logs import FileLogs
+from coterie.node.peer.checks.signature_checks import SubprocessVerifier
+from coterie.node.peer.named_submitters import SubmitterResolver
+from coterie.node.peer.peer import PROMISES_KEY, Peer, PeerSettings
+from coterie.node.peer.task_log import ExecutionLog
+from coterie.node.peer.unfinished_tasks import UnfinishedTasks
+from coterie.node.store.blobs.blob_store import BlobStore
+from coterie.node.store.blobs.source_chunks import StoredSourceChunks
+from coterie.node.store.sqlite import SqliteStore
+from coterie.node.transfer.blob_download import ActiveFetch
+from coterie.node.transfer.disk_quotas import DiskQuotas
+from coterie.node.transfer.fetch_server import UploadProgress
 from coterie.settings.settings import Settings
-from coterie.store.blobs.blob_store import BlobStore
-from coterie.store.blobs.source_chunks import StoredSourceChunks
-from coterie.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import SigningKey

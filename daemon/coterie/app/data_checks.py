@@ -4,8 +4,8 @@ from pathlib import Path
 
 from coterie.app.data_directory import IDENTITY_FILE, read_membership
 from coterie.engine.journal.errors import build_corruption_error
-from coterie.network.identity_file import load_identity
-from coterie.store.inspection import check_event_store, find_page_damage, is_checked_completely
+from coterie.node.network.identity_file import load_identity
+from coterie.node.store.inspection import check_event_store, find_page_damage, is_checked_completely
 
 
 def verify_identity(path: Path) -> None:

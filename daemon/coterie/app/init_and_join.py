@@ -17,7 +17,7 @@ from coterie.app.data_directory import MembershipRecord as MembershipRecord
 from coterie.app.data_directory import build_membership, build_no_coterie_error, instance_lock, write_membership
 from coterie.app.data_directory import read_membership as read_membership
 from coterie.app.removal_marker import archive_membership, read_removal_notice
-from coterie.network.identity_file import load_identity, load_or_create_identity
+from coterie.node.network.identity_file import load_identity, load_or_create_identity
 from coterie.system.disk import make_private_dir
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.event import Event

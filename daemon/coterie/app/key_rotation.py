@@ -12,8 +12,8 @@ from typing import Final
 from coterie.app.data_directory import IDENTITY_FILE, STORE_FILE, MembershipRecord, instance_lock, read_membership
 from coterie.app.init_and_join import join, read_token, require_membership
 from coterie.app.removal_marker import archive_membership, read_removal_notice
-from coterie.network.identity_file import load_identity
-from coterie.store.sqlite import SqliteStore
+from coterie.node.network.identity_file import load_identity
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.genesis_and_join import issue_certificate
 from coterie_protocols.errors import LOST_ADMIN_HINT, UserError

@@ -9,7 +9,7 @@ from coterie.app.peer_settings import apply_join_defaults, build_daemon_runner_s
 from coterie.app.runner_settings import build_isolation_view
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
-from coterie.retention.collector import BlobCollector
+from coterie.cluster.retention.collector import BlobCollector
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie_protocols.stimuli import OfferChanged

@@ -17,6 +17,11 @@ from typing import Final, TypeVar
 
 import trio
 
+from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.output.logs import FileLogs
+from coterie.actions.sandbox.processes.limits import measure_tree
+from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
+from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.app.data_directory import (
     IDENTITY_FILE,
     QUOTAS_FILE,
@@ -28,23 +33,18 @@ from coterie.app.data_directory import (
 from coterie.app.log import configure_log
 from coterie.app.peer_settings import build_retention_limits, resolve_retention_days
 from coterie.app.snapshot_file import SnapshotFile
+from coterie.cluster.retention.collector import BlobCollector
+from coterie.cluster.retention.disk import DiskService
+from coterie.cluster.retention.inventory import Inventory
+from coterie.cluster.retention.views import DiskView, FreedView, GoneView
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.service.service import JOURNAL_FILE
-from coterie.network.identity_file import load_identity
-from coterie.peer.disk_quotas import DiskQuotas
-from coterie.retention.collector import BlobCollector
-from coterie.retention.disk import DiskService
-from coterie.retention.inventory import Inventory
-from coterie.retention.views import DiskView, FreedView, GoneView
-from coterie.runner.containers.image_space import ImageSpace
-from coterie.runner.output.logs import FileLogs
-from coterie.sandbox.processes.limits import measure_tree
-from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
-from coterie.sandbox.untrusted_files import remove_tree
+from coterie.node.network.identity_file import load_identity
+from coterie.node.store.blobs.blob_store import BlobStore
+from coterie.node.store.blobs.reserve_file import release_reserve
+from coterie.node.store.sqlite import SqliteStore
+from coterie.node.transfer.disk_quotas import DiskQuotas
 from coterie.settings.settings import Settings
-from coterie.store.blobs.blob_store import BlobStore
-from coterie.store.blobs.reserve_file import release_reserve
-from coterie.store.sqlite import SqliteStore
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import DISK_FULL_HINT, format_no_space_hint, is_disk_full, translate_disk_errors
 from coterie.system.exception_groups import find_reportable_error

@@ -6,24 +6,24 @@ from typing import Final
 
 import structlog
 
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import Isolation
+from coterie.actions.sandbox.isolation.strict import StrictUnavailable
+from coterie.actions.sandbox.processes.client import STEP_NICENESS
 from coterie.app.init_and_join import MembershipRecord
 from coterie.app.machine_monitor import measure_machine
 from coterie.app.runner_settings import build_runner_settings, build_strict_settings
 from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.retention.eviction import RetentionLimits
+from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
 from coterie.engine.service.service import ExecutionsSettings
-from coterie.network.adapter import Libp2pNetwork
-from coterie.network.addresses import parse_listen_addresses, require_free
-from coterie.network.http_proxy import HttpProxy, read_proxy
-from coterie.network.settings import NetworkSettings
-from coterie.retention.eviction import RetentionLimits
-from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import Isolation
-from coterie.sandbox.isolation.strict import StrictUnavailable
-from coterie.sandbox.processes.client import STEP_NICENESS
+from coterie.node.network.adapter import Libp2pNetwork
+from coterie.node.network.addresses import parse_listen_addresses, require_free
+from coterie.node.network.http_proxy import HttpProxy, read_proxy
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.settings import IPFS_NODES, SLOTS_MAX, Settings
 from coterie.settings.settings_file import read_network_key
-from coterie.store.sqlite import SqliteStore
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError
 from coterie_protocols.membership.group_key import derive_alias

@@ -20,15 +20,15 @@ from coterie.app.data_directory import MembershipRecord, build_membership, write
 from coterie.app.event_loop import get_shutdown_signals, stop_on_first_signal
 from coterie.app.service_notify import SystemdNotifier
 from coterie.formats.multiaddrs import shorten_peer_id
-from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.network.bootstrap.methods import extract_peer_id
-from coterie.network.connections.address_book import NoPeerStore
-from coterie.network.path_advice import Member
-from coterie.network.settings import NetworkSettings
-from coterie.network.verdict import build_verdict
-from coterie.ports.network import KnownAddress, KnownPeer
+from coterie.node.network.adapter import Libp2pNetwork, open_network
+from coterie.node.network.bootstrap.methods import extract_peer_id
+from coterie.node.network.connections.address_book import NoPeerStore
+from coterie.node.network.path_advice import Member
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.network.verdict import build_verdict
+from coterie.node.ports.network import KnownAddress, KnownPeer
+from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.settings import Settings
-from coterie.store.sqlite import SqliteStore
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.clock.ops import Join
 from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError

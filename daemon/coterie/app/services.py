@@ -8,6 +8,10 @@ from shutil import disk_usage
 import structlog
 import trio
 
+from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.plans import RunPlanCache
+from coterie.actions.runner.runner import LocalRunner, TaskServices
+from coterie.actions.runner.spare_preparer import SparePreparer
 from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
@@ -23,6 +27,9 @@ from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.retention.collector import BlobCollector
+from coterie.cluster.retention.disk import DiskService
+from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.reuse import ResultFinder
@@ -49,18 +56,11 @@ from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
-from coterie.network.adapter import Libp2pNetwork
-from coterie.peer.blob_copies import COPY_SERVICE, build_copier
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.metrics import ReachabilityMetrics
-from coterie.peer.peer import Peer
-from coterie.retention.collector import BlobCollector
-from coterie.retention.disk import DiskService
-from coterie.retention.inventory import Inventory
-from coterie.runner.containers.image_space import ImageSpace
-from coterie.runner.plans import RunPlanCache
-from coterie.runner.runner import LocalRunner, TaskServices
-from coterie.runner.spare_preparer import SparePreparer
+from coterie.node.network.adapter import Libp2pNetwork
+from coterie.node.peer.metrics import ReachabilityMetrics
+from coterie.node.peer.peer import Peer
+from coterie.node.transfer.blob_copies import COPY_SERVICE, build_copier
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.error_boundaries import keep_running

@@ -19,7 +19,7 @@ import structlog
 
 import coterie_protocols
 from coterie.app.data_directory import SNAPSHOT_FILE
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.disk import DiskFailed, write_file_durably
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid

@@ -180,8 +180,8 @@ def optional_run_argument(command: Command) -> Command:
 
 
 def _complete_run(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
+    from coterie.app.local.store.directories import iter_local_runs
     from coterie.client.calls.client import find_client
-    from coterie.local.store.directories import iter_local_runs
 
     client = find_client(context.find_root().params.get("socket"))
     names = ["last", "@last", "@last-failed", *(run.id for run in iter_local_runs())]

@@ -12,7 +12,7 @@ from coterie.system.disk import append_lines, translate_disk_errors, write_file_
 from coterie.system.wall_clock import format_rfc3339
 
 if TYPE_CHECKING:
-    from coterie.runner.jobs.job_request import JobRequest
+    from coterie.actions.runner.jobs.job_request import JobRequest
 
 FILE: Final = "served-jobs.jsonl"
 BYTES_MAX: Final = 4 * 1024 * 1024

@@ -17,6 +17,7 @@ from coterie.cluster.members.invitations import InvitationTerms, make_invitation
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.retention.views import KeptRunView
 from coterie.cluster.runs.approvals import EnvironmentService, decide_approvals, find_runs_awaiting_approval
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.copies import wait_for_copy
@@ -42,15 +43,14 @@ from coterie.cluster.views import (
     VerifyView,
 )
 from coterie.formats.artifact_file import compute_artifact_id
-from coterie.network.report import NetworkCounters
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.fetch_server import UploadProgress, read_blob
-from coterie.peer.peer import Peer
-from coterie.ports.blobs import Blobs
-from coterie.ports.events import Store
-from coterie.ports.network import KnownPeer, Network
-from coterie.ports.tasks import Logs
-from coterie.retention.views import KeptRunView
+from coterie.node.network.report import NetworkCounters
+from coterie.node.peer.peer import Peer
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.events import Store
+from coterie.node.ports.network import KnownPeer, Network
+from coterie.node.ports.tasks import Logs
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.fetch_server import UploadProgress, read_blob
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
 from coterie_protocols.errors import (

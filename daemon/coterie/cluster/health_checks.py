@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from statistics import median_high, median_low
 from typing import Final, Literal
 
+from coterie.actions.sandbox.isolation.strict import UNTRUSTED_DECLINED
 from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
 from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT
 from coterie.cluster.interface import Daemon
@@ -15,11 +16,10 @@ from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
-from coterie.network.path_advice import RELAY_HINT, Member
-from coterie.network.report import NetworkReport
-from coterie.network.verdict import Verdict, build_verdict, find_limited_relays
-from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
-from coterie.sandbox.isolation.strict import UNTRUSTED_DECLINED
+from coterie.node.network.path_advice import RELAY_HINT, Member
+from coterie.node.network.report import NetworkReport
+from coterie.node.network.verdict import Verdict, build_verdict, find_limited_relays
+from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 

@@ -7,6 +7,7 @@ from typing import Literal, Protocol
 
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.retention.views import KeptRunView
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
@@ -19,7 +20,6 @@ from coterie.cluster.views import (
     ValueView,
     VerifyView,
 )
-from coterie.retention.views import KeptRunView
 
 
 class Values(Protocol):

@@ -7,10 +7,10 @@ from typing import Final, Protocol
 import libipld
 import trio
 
-from coterie.peer.blob_download import BlobDownload
-from coterie.peer.fetch_server import read_blob
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import Download, FileDownloader, Network, Unreachable
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import Download, FileDownloader, Network, Unreachable
+from coterie.node.transfer.blob_download import BlobDownload
+from coterie.node.transfer.fetch_server import read_blob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX
@@ -90,7 +90,7 @@ class SharedBlobs:
     async def get(self, text: str, source: str | None) -> AsyncGenerator[Download]:
         """Open the file with the CID `text`. May raise UserError; reading it may raise Unreachable or BadMessage.
 
-        `source` is an IPFS node in the format of `coterie.ports.network.FileDownloader`. If it is given, no other peer
+        `source` is an IPFS node in the format of `coterie.node.ports.network.FileDownloader`. If it is given, no other peer
         is queried.
         """
         cid = parse_user_cid(text)

@@ -19,9 +19,9 @@ from typing import Final, Protocol
 import structlog
 import trio
 
-from coterie.peer.peer import Peer
-from coterie.peer.worker_tasks import INPUT, NO_PLAN, SINGLETON_RUN_PREFIX, AssignedTask
-from coterie.ports.blobs import Blobs
+from coterie.node.peer.peer import Peer
+from coterie.node.peer.worker_tasks import INPUT, NO_PLAN, SINGLETON_RUN_PREFIX, AssignedTask
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId

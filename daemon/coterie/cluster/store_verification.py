@@ -5,9 +5,9 @@ from typing import Final
 import trio
 
 from coterie.cluster.views import VerifyView
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.ports.blobs import Blobs
-from coterie.ports.events import Store
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.events import Store
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.encoding import Cid

@@ -22,12 +22,12 @@ from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queu
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
+from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.job_names import name_tasks
 from coterie.cluster.runs.reuse import describe_reuse
 from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, ClockView, JobStatus, JobView, PersonView, RunView
 from coterie.formats.short_names import match_named_jobs
-from coterie.peer.fork_requests import find_rerun_refusal
-from coterie.ports.network import KnownPeer
+from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import JobReport, TaskSpec

@@ -5,9 +5,12 @@ from dataclasses import dataclass, field
 
 from prometheus_client.registry import Collector
 
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import Submitter
@@ -21,13 +24,10 @@ from coterie.forge.app_key import AppKey
 from coterie.forge.reporting.reporter import CommentUpdater
 from coterie.forge.sync.service import RepositoryService
 from coterie.node.interface import Node
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import MemberStreams
-from coterie.ports.relay import TokenIssuer
-from coterie.retention.inventory import Inventory
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.plans import RunPlanCache
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import MemberStreams
+from coterie.node.ports.relay import TokenIssuer
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie_protocols.identity import SigningKey

@@ -13,9 +13,9 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.service.http import HttpRequest, Response, serve_connection
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host
-from coterie.runner.service.http import HttpRequest, Response, serve_connection
 from coterie_protocols.errors import TryLater, UserError
 
 CONFIRM_S_MAX: Final = 3600.0

@@ -3,10 +3,10 @@
 Source: "Sharing actions and workflows with your organization" in GitHub's documentation.
 """
 
+from coterie.actions.runner.actions.action_sources import PrivateRemote
 from coterie.forge.api import GitHubApi
 from coterie.forge.responses import ApiError, is_denied
 from coterie.forge.tokens import build_git_authorization
-from coterie.runner.actions.action_sources import PrivateRemote
 from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.repositories import Repository
 

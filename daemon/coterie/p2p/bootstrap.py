@@ -131,7 +131,7 @@ class BootstrapSystem:
 
 async def _probe(node: BootstrapNode) -> tuple[str, str]:
     """Return the status and the error of a handshake with the node."""
-    from coterie.network.probe import DiscoveryError, probe_peer  # py-libp2p takes a second to import
+    from coterie.node.network.probe import DiscoveryError, probe_peer  # py-libp2p takes a second to import
 
     with trio.move_on_after(node.timeout):
         try:

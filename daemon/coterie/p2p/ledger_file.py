@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from weakref import finalize
 
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.disk import make_private_dir, translate_disk_errors
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid

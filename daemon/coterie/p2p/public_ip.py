@@ -60,7 +60,7 @@ class PublicIPDetector:
 
     async def _query(self, services: list[str], prefer_ipv6: bool) -> str | None:
         # Imported here, because py-libp2p takes a second to import.
-        from coterie.network.reachability.public_ip import IPV4, IPV6, collect_votes, create_ip_service_client
+        from coterie.node.network.reachability.public_ip import IPV4, IPV6, collect_votes, create_ip_service_client
 
         lookup = create_ip_service_client(self.timeout).lookup
         for family in (IPV6, IPV4) if prefer_ipv6 else (IPV4, IPV6):

@@ -9,11 +9,11 @@ from coterie.api.routes.network import NetworkReporter
 from coterie.cluster.interface import Daemon, Environments, Values
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.retention.disk import DiskService
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.polling_views import ForgeStatusProvider
 from coterie.cluster.triggers.views import RegistrationService, RepositoryOperations
 from coterie.features.monitoring.notifications.views import NotificationsApi
-from coterie.retention.disk import DiskService
 from support.fake_daemon import FakeDaemon, FakeDisk, FakeEnvironments, FakeNetworkReporter, FakeValueStore
 from support.fake_membership import FakeMembership
 from support.fake_notifier import FakeNotifier

@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.backup.contents import EXCLUDED_NAMES, require_user_daemon, restore_settings
-from coterie.admin.backup.create import write_backup
-from coterie.admin.backup.restore import BadArchive, read_manifest, restore_backup
+from coterie.app.backup.contents import EXCLUDED_NAMES, require_user_daemon, restore_settings
+from coterie.app.backup.create import write_backup
+from coterie.app.backup.restore import BadArchive, read_manifest, restore_backup
 from coterie.app.data_directory import instance_lock
 from coterie.app.init_and_join import init_coterie
 from coterie.cluster.secrets.value_store import ValueStores
+from coterie.node.store.blobs import BlobStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.settings_file import SettingsFile, read_settings_file
-from coterie.store.blobs import BlobStore
-from coterie.store.sqlite import SqliteStore
 from coterie_protocols.errors import UserError
 
 NOW = "2026-12-22T12:00:00.000Z"

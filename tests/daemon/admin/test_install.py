@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.install import install, program
-from coterie.admin.install import paths as place_module
-from coterie.admin.install.install import InstallOptions, uninstall
-from coterie.admin.install.paths import ACCOUNT, ServicePaths, get_user_service_paths
-from coterie.admin.install.systemd import describe_service, list_next_steps
-from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR
 from coterie.app.data_directory import instance_lock
 from coterie.app.init_and_join import IDENTITY_FILE, init_coterie
-from coterie.network.identity_file import load_identity
+from coterie.app.install import install, program
+from coterie.app.install import paths as place_module
+from coterie.app.install.install import InstallOptions, uninstall
+from coterie.app.install.paths import ACCOUNT, ServicePaths, get_user_service_paths
+from coterie.app.install.systemd import describe_service, list_next_steps
+from coterie.app.install.unit_files import PACKAGED_UNITS_DIR
+from coterie.node.network.identity_file import load_identity
 from coterie.settings.settings import load_settings
 from coterie_protocols.clock.genesis_and_join import LongToken, issue_certificate, token_to_text
 from coterie_protocols.errors import NotFound, UserError
@@ -53,7 +53,7 @@ class FakeSystemd:
 def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Replace systemd with a fake and return its recorded calls."""
     for name in ("install", "systemd"):
-        monkeypatch.setattr(f"coterie.admin.install.{name}.Systemd", FakeSystemd)
+        monkeypatch.setattr(f"coterie.app.install.{name}.Systemd", FakeSystemd)
     monkeypatch.setattr(FakeSystemd, "calls", [], raising=False)
     monkeypatch.setattr(install, "_get_start_time", lambda _: float("inf"))
     return FakeSystemd.calls

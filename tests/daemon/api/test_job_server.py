@@ -13,7 +13,7 @@ from coterie.client.calls.connection import RequestRejected
 from coterie.cluster.tasks import job_tasks
 from coterie.cluster.tasks.job_tasks import JobTasks
 from coterie.cluster.tasks.views import TaskRequest
-from coterie.ports.job_api import JobIdentity
+from coterie.node.ports.job_api import JobIdentity
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation

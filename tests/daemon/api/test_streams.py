@@ -14,7 +14,7 @@ from coterie.api.events import open_event_stream
 from coterie.api.feed import PREAMBLE, open_feed
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.client.calls.connection import STREAM_TIMEOUT_S
-from coterie.peer.fetch_server import closing
+from coterie.node.transfer.fetch_server import closing
 from support.fake_daemon import RUN, RUN_2, FakeDaemon
 
 OBSERVATION_S = 4 * STREAM_TIMEOUT_S

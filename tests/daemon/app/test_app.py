@@ -12,9 +12,9 @@ from coterie.app.app import run_daemon
 from coterie.app.event_loop import get_shutdown_signals
 from coterie.app.init_and_join import STORE_FILE, MembershipRecord, init_coterie
 from coterie.app.peer_settings import PORT_METADATA_KEY, apply_join_defaults, build_network_settings
+from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
-from coterie.store.sqlite import SqliteStore
 from coterie_protocols.errors import UserError
 
 ANY_PORT = "/ip4/127.0.0.1/tcp/0"

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from coterie.app.local.store import directories
 from coterie.cli.admin.doctor_checks import check_name_server
 from coterie.cli.admin.doctor_machine import check_data_dir
-from coterie.local.store import directories
 from coterie.settings.settings import Settings, find_inaccessible_settings, load_settings
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command

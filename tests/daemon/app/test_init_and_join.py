@@ -21,7 +21,7 @@ from coterie.app.init_and_join import (
     read_token,
 )
 from coterie.app.peer_settings import MachineProfile
-from coterie.network.identity_file import load_identity
+from coterie.node.network.identity_file import load_identity
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.genesis_and_join import (

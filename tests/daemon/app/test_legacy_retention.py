@@ -7,9 +7,9 @@ import pytest
 
 from contracts.event_factory import make_history
 from coterie.app.peer_settings import resolve_retention_days
-from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE
+from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, PRUNE
+from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.settings import Settings
-from coterie.store.sqlite import SqliteStore
 
 INITIAL_EVENTS = 2
 

@@ -147,7 +147,7 @@ def test_ignores_the_journal_stream_of_another_process(tmp_path: Path) -> None:
 @pytest.mark.libp2p
 def test_libp2p_does_not_bypass_the_log_configuration() -> None:
     program = (
-        "import logging, coterie.network, libp2p, libp2p.network.swarm\n"
+        "import logging, coterie.node.network, libp2p, libp2p.network.swarm\n"
         "from coterie.app.log import configure_log\n"
         "configure_log('info', 'json')\n"
         "logging.getLogger('libp2p.network.swarm').error('noise')\n"

@@ -11,7 +11,7 @@ from coterie.app import pending_join
 from coterie.app.init_and_join import init_coterie, join
 from coterie.cli.admin import detach
 from coterie.client.calls.client import RequestRejected
-from coterie.network.report import ConnectionsReport, DialReport, Reporters, UnreachedReport
+from coterie.node.network.report import ConnectionsReport, DialReport, Reporters, UnreachedReport
 from coterie_protocols.identity import SigningKey
 from daemon.app.test_init_and_join import make_short_token
 

@@ -11,8 +11,8 @@ import pytest
 from coterie.app import snapshot_file
 from coterie.app.data_directory import SNAPSHOT_FILE
 from coterie.app.snapshot_file import SnapshotFile
-from coterie.store.errors import StoreFailed
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.errors import StoreFailed
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.local.standalone_settings import LocalLabels
-from coterie.local.store import directories
+from coterie.app.local.standalone_settings import LocalLabels
+from coterie.app.local.store import directories
 from coterie.system.input_files import read_workflow_in_tree
 from support.cli_runner import CliResult, run_command
 from support.runner_harness import is_alive
@@ -248,8 +248,8 @@ def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None
     assert ("■ cancelled" in out) == (times == 1)
     assert not is_alive(pid)
     assert "resume" in err
-    assert not any((tmp_path / "state").glob("coterie/local/*/work/*"))
-    records = next((tmp_path / "state").glob("coterie/local/*/run.jsonl")).read_text().splitlines()
+    assert not any((tmp_path / "state").glob("coterie/app/local/*/work/*"))
+    records = next((tmp_path / "state").glob("coterie/app/local/*/run.jsonl")).read_text().splitlines()
     assert json.loads(records[-1]) == {"status": "cancelled"}
 
 

@@ -9,8 +9,8 @@ import libipld
 import pytest
 
 from coterie.cluster.shared_blobs import SharedBlobs, parse_user_cid
-from coterie.ports.network import Download, Unreachable
-from coterie.store.blobs import BlobStore
+from coterie.node.ports.network import Download, Unreachable
+from coterie.node.store.blobs import BlobStore
 from coterie_protocols.encoding import Cid, compute_event_cid, encode_link
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.formats.unixfs import compute_file_cid

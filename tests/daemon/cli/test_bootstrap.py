@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.network.bootstrap.search import BootstrapAttempt
+from coterie.node.network.bootstrap.search import BootstrapAttempt
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 

@@ -11,10 +11,10 @@ from contracts.event_factory import make_history
 from coterie.cli.admin.doctor_checks import _check_settings
 from coterie.cli.admin.doctor_machine import Check, check_data_dir, check_runner_programs, check_toolchains
 from coterie.cluster.views import IsolationView
-from coterie.network.identity_file import create_identity
+from coterie.node.network.identity_file import create_identity
+from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.github_setting import GitHubConfig
 from coterie.settings.settings import Settings
-from coterie.store.sqlite import SqliteStore
 from support.cli_runner import Cli, run_command
 from support.fake_daemon import FakeDaemon
 from support.fake_forge.runner_program import install_fake_runner
@@ -126,7 +126,7 @@ def test_doctor_reports_a_corrupt_store_without_changing_it(store: Path, damage:
 
 
 def test_doctor_reads_only_part_of_a_large_store(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.store.inspection.QUICK_CHECK_BYTES_MAX", 4096)
+    monkeypatch.setattr("coterie.node.store.inspection.QUICK_CHECK_BYTES_MAX", 4096)
     with closing(sqlite3.connect(store)) as connection, connection:
         connection.execute("UPDATE event SET digest = zeroblob(32) WHERE position = 50")
     assert "coterie store verify" in check_files(store.parent)["store"].value

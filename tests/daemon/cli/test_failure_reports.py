@@ -10,6 +10,9 @@ import pytest
 import trio
 from pydantic_core import to_json
 
+from coterie.app.local.store.directories import LocalRun
+from coterie.app.local.store.run_file import load_run
+from coterie.app.local.store.views import describe_steps
 from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps
 from coterie.cli.render.insights import format_tests
 from coterie.cli.render.run_list import describe_row
@@ -17,9 +20,6 @@ from coterie.cli.workflow.logs import print_failed_logs
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.formats.log_file import LINE_CHARS_MAX
-from coterie.local.store.directories import LocalRun
-from coterie.local.store.run_file import load_run
-from coterie.local.store.views import describe_steps
 from support.differential_run import WorkflowCase, build_request, open_cluster, run_standalone
 
 LINUX = "runs-on: ubuntu-latest"

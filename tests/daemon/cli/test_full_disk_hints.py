@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.detached_daemon import start_detached
 from coterie.app.data_directory import STORE_FILE
+from coterie.app.detached_daemon import start_detached
 from coterie.cli.admin import doctor_machine
 from coterie.engine.journal.errors import convert_sqlite_error
 from coterie.system.disk import DISK_FULL_HINT

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.app.local.store.directories import LocalRun, create_run_dir, iter_local_runs, write_run_metadata
 from coterie.cli.local.local_client import LocalClient
-from coterie.local.store.directories import LocalRun, create_run_dir, iter_local_runs, write_run_metadata
 from support.cli_runner import Cli, open_cli, run_command
 from support.fake_execution_api import (
     EX,
@@ -186,7 +186,9 @@ def test_a_damaged_run_does_not_hide_the_others(local_cli: Cli, tmp_path: Path) 
 
 def test_orders_runs_that_start_in_the_same_second(local_cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     for moment in range(5):
-        monkeypatch.setattr("coterie.local.store.directories.unix_ms", lambda moment=moment: 1_797_951_683_008 + moment)
+        monkeypatch.setattr(
+            "coterie.app.local.store.directories.unix_ms", lambda moment=moment: 1_797_951_683_008 + moment
+        )
         write_run_metadata(create_run_dir(), str(moment), ended=True)
     assert [run.id for run in iter_local_runs()] == ["4", "3", "2", "1", "0"]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.network.own_addresses import OwnAddress
-from coterie.network.report import (
+from coterie.node.network.own_addresses import OwnAddress
+from coterie.node.network.report import (
     BootstrapReport,
     ConnectionsReport,
     DhtReport,

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
+from coterie.actions.runner.output.step_records import StepResult
+from coterie.app.local.store.run_file import SavedJob
 from coterie.cli.render.failed_steps import print_failures
 from coterie.cli.render.output import sanitize_output
 from coterie.cli.render.run_reporter import WIDTH_MAX, ActJsonReporter, LineReporter, print_summary, shorten_job_name
-from coterie.local.store.run_file import SavedJob
-from coterie.runner.output.step_records import StepResult
 
 
 def test_prints_the_last_lines_of_failed_steps(capsys: pytest.CaptureFixture[str]) -> None:

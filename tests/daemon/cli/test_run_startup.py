@@ -14,15 +14,15 @@ jobs:
 """
 UNNEEDED_MODULES = (
     "coterie.app.app",
-    "coterie.ports.blobs",
-    "coterie.ports.relay",
-    "coterie.runner.actions.action_step",
-    "coterie.runner.containers.factory",
-    "coterie.runner.files.file_patterns",
-    "coterie.runner.reports.junit",
-    "coterie.runner.service",
+    "coterie.node.ports.blobs",
+    "coterie.node.ports.relay",
+    "coterie.actions.runner.actions.action_step",
+    "coterie.actions.runner.containers.factory",
+    "coterie.actions.runner.files.file_patterns",
+    "coterie.actions.runner.reports.junit",
+    "coterie.actions.runner.service",
     "coterie.settings.settings",
-    "coterie.source.tree",
+    "coterie.actions.source.tree",
     "coterie_protocols.clock.ops",
     "coterie_protocols.clock.submission",
     "coterie_protocols.effects",
@@ -36,7 +36,7 @@ UNNEEDED_MODULES = (
 SETTINGS_MODULES = {
     "coterie.app",
     "coterie.app.runner_settings",
-    "coterie.runner.job_helpers.runner_program",
+    "coterie.actions.runner.job_helpers.runner_program",
     "coterie.settings.job_settings",
 }
 PROGRAM = """
@@ -67,7 +67,7 @@ def run(tree: Path, path: str = os.environ["PATH"]) -> None:
 def test_script_job_imports_no_unneeded_modules(tree: Path) -> None:
     run(tree)
     loaded = set((tree / "modules").read_text().split())
-    assert "coterie.runner.steps.script_step" in loaded
+    assert "coterie.actions.runner.steps.script_step" in loaded
     assert loaded.isdisjoint(UNNEEDED_MODULES), loaded.intersection(UNNEEDED_MODULES)
 
 

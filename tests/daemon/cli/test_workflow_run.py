@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.local.store import directories
+from coterie.app.local.store import directories
 from support.cli_runner import Cli, open_cli
 from support.fake_execution_api import FakeExecutionApi, serve_fake_execution_api
 

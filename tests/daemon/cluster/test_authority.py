@@ -7,6 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from coterie.actions.runner.built_in.fork_checkout import selects_dependabot, selects_fork
 from coterie.cli.workflow.explain import explain_run
 from coterie.cluster.health_checks import HealthChecks, check_isolation
 from coterie.cluster.repository_records import save_repository
@@ -14,7 +15,6 @@ from coterie.cluster.requests import RerunRequest
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import EnvironmentView, IsolationView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
-from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fork
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation

@@ -18,7 +18,7 @@ from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import EnvironmentView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.formats.debug_protocol import Data, DebugChannel, Describe, OpenShell, Pause, Request, RunCommand
-from coterie.store.blobs import BlobStore
+from coterie.node.store.blobs import BlobStore
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import RULES_V3, Note, Rerun, RunFacts, RunId, Submit, TriggerKey
 from coterie_protocols.effects import StartTask

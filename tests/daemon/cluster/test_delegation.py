@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
+from coterie.actions.runner.built_in.fork_checkout import selects_dependabot
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import SecretsMissing
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
-from coterie.runner.built_in.fork_checkout import selects_dependabot
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, find_op_error
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Submit, TriggerKey

@@ -9,10 +9,10 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.cluster.requests import TriggerRequest
+from coterie.cluster.runs.fork_requests import find_rejection, find_request_key
 from coterie.cluster.triggers.automatic_runs import TriggerLauncher
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
-from coterie.peer.fork_requests import find_rejection, find_request_key
 from coterie_protocols.clock.ops import MS_MAX, Cancel, Claim, Done, Register, Rerun, TriggerKey, Unregister
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.effects import StartWorkflow

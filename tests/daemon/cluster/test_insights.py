@@ -11,7 +11,7 @@ from coterie.cluster.overview.insights.timings import JobTimes, build_sample
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.views import EnvironmentView
-from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit
 from coterie_protocols.replica.queries.runs import RunQueries

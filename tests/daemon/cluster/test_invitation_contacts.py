@@ -3,7 +3,7 @@
 import pytest
 
 from coterie.cluster.members.invitations import select_contacts
-from coterie.ports.network import KnownAddress, KnownPeer
+from coterie.node.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.identity import PeerId
 
 ME, OTHER = PeerId("me"), PeerId("other")

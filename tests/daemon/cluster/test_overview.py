@@ -15,7 +15,7 @@ from coterie.cluster.overview import overview as overview_module
 from coterie.cluster.overview.overview import OverviewService, partition_machines
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.triggers.views import RepositoryView
-from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunFacts, RunId, Status, Submit, TriggerKey
 from coterie_protocols.clock.reuse import ReuseRecord

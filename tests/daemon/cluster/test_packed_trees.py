@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
+from coterie.actions.runner.job_helpers import checkout
+from coterie.actions.source.tree import pack_for_run
 from coterie.cluster.views import EnvironmentView
-from coterie.runner.job_helpers import checkout
-from coterie.source.tree import pack_for_run
 from coterie_protocols.clock.ops import RULES_V2, TaskSpec
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import RELEASE_LABEL

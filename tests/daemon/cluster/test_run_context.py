@@ -11,7 +11,7 @@ from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.formats.documents import RunDocument, RunRowDocument
-from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.document import encode_submission

@@ -11,9 +11,9 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coterie.ports.network import Unreachable
-from coterie.store.blobs.file_blobs import FileBlobs
-from coterie.store.sqlite import SqliteStore
+from coterie.node.ports.network import Unreachable
+from coterie.node.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.identity import PeerId

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from coterie.cluster.runs import steps
-from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound

@@ -13,6 +13,7 @@ import trio
 from fastapi import FastAPI
 from trio.testing import MockClock
 
+from coterie.actions.runner.plans import decrypt_run_values
 from coterie.api.routes.secrets import add_environment_routes
 from coterie.api.routing import Routes
 from coterie.cluster.health_checks import HealthChecks, format_restriction_fix
@@ -23,7 +24,6 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.views import EnvironmentView
-from coterie.runner.plans import decrypt_run_values
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.clock.ops import Note, RunId
 from coterie_protocols.clock.provenance import Provenance

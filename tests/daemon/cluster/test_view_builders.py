@@ -15,7 +15,7 @@ from coterie.cluster.view_builders import (
 )
 from coterie.cluster.views import JobView, ObstacleView, RunView
 from coterie.formats.documents import RunDocument
-from coterie.ports.network import KnownAddress, KnownPeer
+from coterie.node.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ConcurrencyGroup, Done, JobReport, RunId, Submit
 from coterie_protocols.clock.placement import PlacementRecord

@@ -8,6 +8,8 @@ from typing import Any, get_args
 
 import pytest
 
+from coterie.actions.runner.jobs.contexts import build_needs_context
+from coterie.actions.runner.steps.conditions import build_needs_functions, decide_step
 from coterie.engine.distributed.document import (
     CONDITION_NEEDS_MAX,
     EVENT,
@@ -30,8 +32,6 @@ from coterie.engine.machine.execution_table import Ready
 from coterie.engine.machine.step_graph import StepGraph
 from coterie.engine.model import InputSpec, Merge, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_values import InvalidSpec
-from coterie.runner.jobs.contexts import build_needs_context
-from coterie.runner.steps.conditions import build_needs_functions, decide_step
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.errors import UserError

@@ -21,7 +21,7 @@ from coterie.engine.journal.errors import (
 from coterie.engine.journal.file import MIGRATIONS
 from coterie.engine.journal.port import ExecutionChange, JournalNote
 from coterie.engine.journal.sqlite_journal import SqliteJournal
-from coterie.store.database import load_migrations
+from coterie.node.store.database import load_migrations
 from coterie.system.disk import DiskFailed
 from coterie_protocols.errors import UserError
 from support.journal_model import (

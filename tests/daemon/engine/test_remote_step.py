@@ -15,13 +15,13 @@ from unittest.mock import patch
 
 import pytest
 
+from coterie.actions.runner.steps.environment_files import parse_key_values
 from coterie.engine.distributed.document import Placement, plan_distribution
 from coterie.engine.distributed.job import RESULT_BYTES_MAX, StepReport
 from coterie.engine.distributed.payload import COMMAND
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.remote_step import main
-from coterie.runner.steps.environment_files import parse_key_values
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX
 
 STEP_S_MAX = 90.0

@@ -14,7 +14,7 @@ from coterie.engine.journal.port import ExecutionChange, Journal, JournalNote, N
 from coterie.engine.journal.sqlite_journal import RESULT_ROWS, SqliteJournal
 from coterie.engine.journal.timeline import AttemptRecord, Totals
 from coterie.engine.model import RUN_ENDED, RunState
-from coterie.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.errors import NotFound, UserError
 from support.journal_model import (
     INLINE_BYTES_MAX,

@@ -11,6 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import httpx
 import pytest
 
+from coterie.actions.runner.caches import get_cache_scopes
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.features.relay.api import edit_recording
@@ -24,7 +25,6 @@ from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
-from coterie.runner.caches import get_cache_scopes
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.actions.runner.job_helpers.runner_program import detect_runner_labels, format_runner_label
 from coterie.cluster.requests import SubmitRequest
 from coterie.features.runners.cluster_provisioner import WEEK_MS, ClusterProvisioner
 from coterie.features.runners.fleet import RunnerCapacity
 from coterie.features.runners.ports import RunnerLaunch
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.runner.job_helpers.runner_program import detect_runner_labels, format_runner_label
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.policy import Policy
 from coterie_protocols.stimuli import TaskResult
@@ -113,7 +113,7 @@ async def test_capacity_is_zero_without_a_runner_binary_or_an_allowing_policy(
     assert make_provisioner(ServiceHarness(tmp_path, slots=4)).get_capacity() == RunnerCapacity(0, 0)
     for policy, slots in (
         (Policy(), 4),
-        (Policy(actions=("coterie/runner@*",)), 4),
+        (Policy(actions=("coterie/actions/runner@*",)), 4),
         (Policy(actions=("actions/*",)), 0),
         (Policy(repositories=("github.com/acme/*",)), 0),
         (Policy(pinned=True), 0),

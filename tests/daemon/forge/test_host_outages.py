@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.actions.runner.actions.action_finder import load_called_workflows
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.source.git.git_command import GitFailed
 from coterie.forge.repositories import host_outages
 from coterie.forge.repositories.host_outages import OUTAGE_MEMORY_S, RETRY_S_MAX, HostOutages
-from coterie.runner.actions.action_finder import load_called_workflows
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import UserError
 from daemon.forge.test_hostile_commits import CI, build_caller, list_errors
 from daemon.forge.test_hostile_commits import harness as harness
@@ -45,7 +45,7 @@ async def test_a_push_and_its_schedule_outlast_a_short_outage(
         if isinstance(failure, int):
             status["anonymous"] = failure
         else:
-            patch.setattr("coterie.runner.actions.action_git.git", fail)
+            patch.setattr("coterie.actions.runner.actions.action_git.git", fail)
         await harness.poll()
     [state] = harness.service.sync.states.values()
     assert str(failure) in state.problem

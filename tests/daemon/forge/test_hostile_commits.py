@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.forge.repositories import commit_workflows
-from coterie.runner.actions.action_sources import ActionSources
 from coterie.system.input_files import read_workflow_in_tree
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge

@@ -9,6 +9,8 @@ import httpx
 import pytest
 import trio
 
+from coterie.actions.runner.service.http import Response
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL, record_job_push
 from coterie.features.relay.git.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
 from coterie.features.relay.git.push_checks import Quarantine
@@ -22,9 +24,7 @@ from coterie.forge.hosts import parse_host
 from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.git import GitReadError, GitRepository
-from coterie.ports.relay import REPOSITORY_PATH
-from coterie.runner.service.http import Response
-from coterie.source.git.changes import NULL_SHA
+from coterie.node.ports.relay import REPOSITORY_PATH
 from daemon.forge.test_added_on_github import CI, open_pull_request, push
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge

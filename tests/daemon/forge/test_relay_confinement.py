@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlencode, urlsplit
 import httpx
 import pytest
 
+from coterie.actions.runner.service.http import HttpRequest
 from coterie.features.relay.api.api_routes import ROUTES, find_route
 from coterie.features.relay.api.graphql_fields import _COMMIT_FIELDS, _LINK_SCOPES, _REPOSITORY_FIELDS
 from coterie.features.relay.api.graphql_relay import MUTATIONS
@@ -22,7 +23,6 @@ from coterie.features.relay.grant import Grant
 from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.hosts import Host, parse_host
 from coterie.forge.tokens import Token
-from coterie.runner.service.http import HttpRequest
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from support.fake_forge import graph

@@ -9,8 +9,8 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from coterie.runner.service import ToolkitService, gateway, http
-from coterie.runner.service.identity_endpoint import serve_identity
+from coterie.actions.runner.service import ToolkitService, gateway, http
+from coterie.actions.runner.service.identity_endpoint import serve_identity
 from support.relay_harness import open_relayed_job
 
 

@@ -10,6 +10,7 @@ import trio
 import trio.testing
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from coterie.actions.runner.plans import RunPlanCache
 from coterie.features.relay import loops
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.grant import RelayError
@@ -22,8 +23,7 @@ from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.tokens import Token
 from coterie.forge.write_budget import ASSURED_JOB_WRITES, HOUR_WRITES_MAX, WriteBudgets
-from coterie.runner.plans import RunPlanCache
-from coterie.store.blobs.blob_store import BlobStore
+from coterie.node.store.blobs.blob_store import BlobStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunFacts, TriggerKey
 from coterie_protocols.clock.provenance import Provenance

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.actions.runner.job_helpers.runner_program import format_runner_label
 from coterie.features.runners.runner_queues import RunnerQueues
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.runner.job_helpers.runner_program import format_runner_label
 from support.fake_forge.scale_set import FakeScaleSet
 from support.fake_forge.scale_set_server import serve_fake_scale_set
 from support.local_singleton_tasks import LocalSingletonTasks

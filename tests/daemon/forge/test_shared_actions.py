@@ -5,10 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from coterie.actions.runner.actions.action_errors import ActionNotFound
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.contexts import build_job_context
 from coterie.forge.hosts import parse_host
-from coterie.runner.actions.action_errors import ActionNotFound
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.contexts import build_job_context
 from coterie_protocols.workflow.action_reference import read_reference
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.fake_forge.forge import FakeForge, make_error_reply

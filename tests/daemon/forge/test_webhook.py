@@ -11,14 +11,14 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.forge.repositories.pushers import read_webhook_pushers
-from coterie.forge.sync.webhook import WebhookServer, is_signed
-from coterie.runner.service.http import (
+from coterie.actions.runner.service.http import (
     UNTRUSTED_CONNECTION_S_MAX,
     UNTRUSTED_CONNECTIONS_MAX,
     HttpRequest,
     ToolkitHttpError,
 )
+from coterie.forge.repositories.pushers import read_webhook_pushers
+from coterie.forge.sync.webhook import WebhookServer, is_signed
 
 SECRET = b"It's a Secret to Everybody"
 PUSH = {"ref": "refs/heads/main", "repository": {"full_name": "acme/app"}}

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coterie.actions.runner.output.masks import Masker
 from coterie.formats.lines import LineSplitter
-from coterie.runner.output.masks import Masker
 
 
 def split(chunks: Sequence[bytes], splitter: LineSplitter) -> list[str]:

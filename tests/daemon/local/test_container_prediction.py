@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.runner.containers.engine import Engine
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.preflight import find_obstacles
-from coterie.runner.containers.engine import Engine
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.predictions import Predict, run
 

@@ -7,7 +7,7 @@ from threading import Thread
 import pytest
 
 from contracts.artifact_store_contract import ArtifactStoreContract, OpenArtifactStore
-from coterie.local.local_artifact_store import LocalArtifactStore
+from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie_protocols.clock.ops import Cache
 
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.app.app import _find_engine
 from coterie.cli.admin.doctor_machine import check_container_engine
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
 from support.predictions import Predict, run
@@ -24,7 +24,7 @@ def _slow_podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "podman")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setattr("coterie.runner.containers.engine.PROBE_S_MAX", 0.2)
+    monkeypatch.setattr("coterie.actions.runner.containers.engine.PROBE_S_MAX", 0.2)
 
 
 def test_a_step_that_calls_docker(predict: Predict) -> None:
@@ -52,5 +52,5 @@ async def test_the_daemon_warns_and_a_later_job_probes_again(tmp_path: Path) -> 
     assert [entry["event"] for entry in logs] == ["the container engine did not answer in time"]
     (tmp_path / "podman").write_text("""#!/bin/sh\necho '{"ServerVersion": "1"}'\n""")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("coterie.runner.containers.engine.PROBE_S_MAX", 60)
+        patch.setattr("coterie.actions.runner.containers.engine.PROBE_S_MAX", 60)
         assert (await jobs.engines.find()).version == "1"

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.local.request import RunRequest
-from coterie.local.store.run_file import SavedJob, SavedRun, load_run
-from coterie.runner.output.step_records import StepResult
+from coterie.actions.runner.output.step_records import StepResult
+from coterie.app.local.request import RunRequest
+from coterie.app.local.store.run_file import SavedJob, SavedRun, load_run
 from coterie_protocols.errors import NotFound
 from coterie_protocols.scheduling.step_records import Annotation
 

@@ -3,8 +3,8 @@
 import os
 from pathlib import Path
 
-from coterie.local.execute import lock_work_dir
-from coterie.sandbox.workspace import TRASH_DIR
+from coterie.actions.sandbox.workspace import TRASH_DIR
+from coterie.app.local.execute import lock_work_dir
 
 
 def test_consecutive_runs_reuse_the_work_directory(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.cluster.triggers.views import RepositoryView, TriggerServices
 from coterie.features.monitoring.routes import check_notifications
 from coterie.features.people.install import check_sign_in
-from coterie.network.verdict import Trouble, Verdict
+from coterie.node.network.verdict import Trouble, Verdict
 from support.fake_daemon import FakeDaemon
 from support.fake_notifier import FakeNotifier
 from support.fake_triggers import DISCOVERY, FakeTriggers

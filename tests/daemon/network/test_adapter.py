@@ -23,8 +23,8 @@ from contracts.network_contract import (
     poll_until,
     reject_request,
 )
-from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.ports.network import Network, Unreachable
+from coterie.node.network.adapter import Libp2pNetwork, open_network
+from coterie.node.ports.network import Network, Unreachable
 from coterie_protocols.errors import UserError
 from coterie_protocols.stimuli import GossipReceived, PeerConnected, PeerDisconnected, Stimulus
 

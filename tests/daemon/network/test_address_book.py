@@ -2,8 +2,8 @@
 
 from ipaddress import ip_network
 
-from coterie.network.connections.address_book import ADDRESSES_MAX, PEERS_MAX, AddressBook
-from coterie.ports.network import KnownAddress, KnownPeer
+from coterie.node.network.connections.address_book import ADDRESSES_MAX, PEERS_MAX, AddressBook
+from coterie.node.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.identity import PeerId
 
 ONE, TWO = PeerId("one"), PeerId("two")

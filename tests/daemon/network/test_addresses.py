@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from coterie.network.addresses import (
+from coterie.node.network.addresses import (
     ADDRESSES_MAX,
     Multiaddr,
     PeerInfo,

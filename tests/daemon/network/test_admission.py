@@ -7,9 +7,9 @@ import pytest
 from contracts.hostile_peer import open_hostile_peer
 from contracts.libp2p_node import SETTINGS, make_node_key, open_libp2p_node
 from contracts.network_contract import poll_until
-from coterie.network.connections.dialer import DialAttempt
-from coterie.network.settings import NetworkSettings
-from coterie.network.transport.admission import (
+from coterie.node.network.connections.dialer import DialAttempt
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.network.transport.admission import (
     BUCKETS_MAX,
     KNOWN_MAX,
     PENALTY_TOKENS,

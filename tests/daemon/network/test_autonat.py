@@ -14,11 +14,11 @@ from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
 from contracts.relay_helpers import UNDIALABLE_SETTINGS, connect_to, speed_up_relaying
-from coterie.network.addresses import Multiaddr
-from coterie.network.connections.links import Link
-from coterie.network.messaging.framing import close_stream, open_stream, read_message, write_message
-from coterie.network.reachability import monitor
-from coterie.network.reachability.autonat import AUTONAT_PROTOCOL, RESULT_AGE_S_MAX, AutoNat, DialBackResults
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.connections.links import Link
+from coterie.node.network.messaging.framing import close_stream, open_stream, read_message, write_message
+from coterie.node.network.reachability import monitor
+from coterie.node.network.reachability.autonat import AUTONAT_PROTOCOL, RESULT_AGE_S_MAX, AutoNat, DialBackResults
 from coterie_protocols.identity import PeerId
 
 pytestmark = pytest.mark.libp2p

@@ -11,8 +11,8 @@ import trio
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
-from coterie.network.bitswap.exchange import UNTRUSTED_MESSAGE_BYTES_MAX
-from coterie.network.bitswap.messages import (
+from coterie.node.network.bitswap.exchange import UNTRUSTED_MESSAGE_BYTES_MAX
+from coterie.node.network.bitswap.messages import (
     MESSAGE_BYTES_MAX,
     PROTOCOL,
     WANTS_MAX,
@@ -24,10 +24,10 @@ from coterie.network.bitswap.messages import (
     encode_wants,
     write_message,
 )
-from coterie.network.bitswap.server import LEDGER_MAX
-from coterie.network.settings import ANYONE
-from coterie.network.transport.connection import get_transport
-from coterie.ports.network import Unreachable
+from coterie.node.network.bitswap.server import LEDGER_MAX
+from coterie.node.network.settings import ANYONE
+from coterie.node.network.transport.connection import get_transport
+from coterie.node.ports.network import Unreachable
 from coterie_protocols.encoding import Cid, blob_cid_from_digest, encode_link
 from coterie_protocols.errors import UserError
 from coterie_protocols.formats.protobuf import RAW_PREFIX, DagLink, encode_varint, prefix_with_length

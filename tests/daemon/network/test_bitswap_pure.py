@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from libp2p.bitswap.pb.bitswap_pb2 import Message as Pb
 
-from coterie.network.bitswap.file_walk import READ_AHEAD_MAX, FileWalk, NotAFileError
-from coterie.network.bitswap.messages import (
+from coterie.node.network.bitswap.file_walk import READ_AHEAD_MAX, FileWalk, NotAFileError
+from coterie.node.network.bitswap.messages import (
     CID_BYTES_MAX,
     WANTS_MAX,
     BitswapMessage,
@@ -18,7 +18,7 @@ from coterie.network.bitswap.messages import (
     encode_responses,
     encode_wants,
 )
-from coterie.network.bitswap.server import LEDGER_MAX, Wantlist
+from coterie.node.network.bitswap.server import LEDGER_MAX, Wantlist
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX, V0_PREFIX, DagLink, encode_file_node
 from coterie_protocols.formats.unixfs import FileTree

@@ -11,9 +11,9 @@ from structlog.typing import EventDict
 
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import poll_until
-from coterie.network.bootstrap import search
-from coterie.network.bootstrap.search import ATTEMPTS_MAX, BootstrapAttempt, BootstrapHistory
-from coterie.network.report import BootstrapState
+from coterie.node.network.bootstrap import search
+from coterie.node.network.bootstrap.search import ATTEMPTS_MAX, BootstrapAttempt, BootstrapHistory
+from coterie.node.network.report import BootstrapState
 from coterie.system.disk import write_file_durably
 from coterie_protocols.stimuli import PeerConnected
 

@@ -9,10 +9,10 @@ import dns.rrset
 import pytest
 import trio
 
-from coterie.network.addresses import PeerInfo
-from coterie.network.bootstrap import methods
-from coterie.network.bootstrap.methods import DiscoveryError, DnsaddrResolver, KnownPeers, RelayedPeers
-from coterie.network.connections.address_book import AddressBook
+from coterie.node.network.addresses import PeerInfo
+from coterie.node.network.bootstrap import methods
+from coterie.node.network.bootstrap.methods import DiscoveryError, DnsaddrResolver, KnownPeers, RelayedPeers
+from coterie.node.network.connections.address_book import AddressBook
 from coterie_protocols.identity import PeerId
 
 OFFLINE, ONLINE, RELAYED = PeerId("away"), PeerId("here"), PeerId("relayed")

@@ -8,9 +8,9 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.network.addresses import PeerInfo
-from coterie.network.bootstrap.methods import BootstrapMethod, DiscoveryError, MethodPriority, Need
-from coterie.network.bootstrap.search import BootstrapAttempt, PeerSearch, SearchSettings
+from coterie.node.network.addresses import PeerInfo
+from coterie.node.network.bootstrap.methods import BootstrapMethod, DiscoveryError, MethodPriority, Need
+from coterie.node.network.bootstrap.search import BootstrapAttempt, PeerSearch, SearchSettings
 from coterie_protocols.identity import PeerId
 
 ROUND_S: Final = 30.0

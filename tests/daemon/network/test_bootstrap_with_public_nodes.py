@@ -10,12 +10,12 @@ import trio
 from trio.testing import MockClock
 
 from contracts.libp2p_node import SETTINGS, make_node_key
-from coterie.network.bootstrap.bootstrapper import Bootstrapper, BootstrapSettings
-from coterie.network.bootstrap.methods import IpfsNodes, KnownPeers
-from coterie.network.connections.address_book import AddressBook
-from coterie.network.connections.dialer import DialAttempt
-from coterie.network.connections.neighbors import Neighbors
-from coterie.network.report import DhtReport, LiveCounters, NatReport, RelayReport, Reporters
+from coterie.node.network.bootstrap.bootstrapper import Bootstrapper, BootstrapSettings
+from coterie.node.network.bootstrap.methods import IpfsNodes, KnownPeers
+from coterie.node.network.connections.address_book import AddressBook
+from coterie.node.network.connections.dialer import DialAttempt
+from coterie.node.network.connections.neighbors import Neighbors
+from coterie.node.network.report import DhtReport, LiveCounters, NatReport, RelayReport, Reporters
 from coterie_protocols.identity import PeerId
 
 PRUNED_S: Final = 45.0

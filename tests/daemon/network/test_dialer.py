@@ -7,9 +7,9 @@ import trio
 import trio.testing
 
 from contracts.libp2p_node import SETTINGS, make_node_key
-from coterie.network.addresses import Multiaddr
-from coterie.network.connections.dialer import Dialer
-from coterie.network.report import LiveCounters
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.connections.dialer import Dialer
+from coterie.node.network.report import LiveCounters
 
 PEER = make_node_key(1).peer_id
 ADDRESS = Multiaddr("/ip4/127.0.0.1/tcp/9")

@@ -23,14 +23,14 @@ from contracts.libp2p_node import (
     wait_until_connected,
 )
 from contracts.network_contract import poll_until
-from coterie.network import composition
-from coterie.network.addresses import Multiaddr, PeerInfo
-from coterie.network.connections.neighbors import Neighbors
-from coterie.network.discovery import dht, kad_lookups
-from coterie.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL, DhtDiscovery
-from coterie.network.discovery.kademlia import KadKind, KadMessage
-from coterie.network.report import Reporters
-from coterie.network.settings import NetworkSettings
+from coterie.node.network import composition
+from coterie.node.network.addresses import Multiaddr, PeerInfo
+from coterie.node.network.connections.neighbors import Neighbors
+from coterie.node.network.discovery import dht, kad_lookups
+from coterie.node.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL, DhtDiscovery
+from coterie.node.network.discovery.kademlia import KadKind, KadMessage
+from coterie.node.network.report import Reporters
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.effects import Aliases
 from coterie_protocols.encoding import Cid, encode_link
 from coterie_protocols.membership.rendezvous import EPOCH_MS, OVERLAP_MS, derive_rendezvous_key

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from libp2p.kad_dht.pb.kademlia_pb2 import Message
 
-from coterie.network.addresses import Multiaddr, PeerInfo
-from coterie.network.discovery.kademlia import (
+from coterie.node.network.addresses import Multiaddr, PeerInfo
+from coterie.node.network.discovery.kademlia import (
     BUCKET_SIZE,
     KEY_BYTES_MAX,
     PEERS_MAX,
@@ -25,7 +25,7 @@ from coterie.network.discovery.kademlia import (
     hash_key,
     hash_peer_id,
 )
-from coterie.network.messaging.framing import MessageReader
+from coterie.node.network.messaging.framing import MessageReader
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 

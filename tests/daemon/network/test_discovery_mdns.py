@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.libp2p_node import SETTINGS, make_node_key, open_libp2p_node, wait_until_connected
-from coterie.network.addresses import ADDRESSES_MAX, PeerInfo
-from coterie.network.discovery.mdns import decode_txt_record_untrusted, encode_txt_record
+from coterie.node.network.addresses import ADDRESSES_MAX, PeerInfo
+from coterie.node.network.discovery.mdns import decode_txt_record_untrusted, encode_txt_record
 from coterie_protocols.effects import Aliases
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage

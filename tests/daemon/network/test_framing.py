@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.network.messaging.framing import FrameReader, StreamBroken, encode_frame, write
+from coterie.node.network.messaging.framing import FrameReader, StreamBroken, encode_frame, write
 
 TIMEOUT_S = 10.0
 CHUNK_BYTES = 64 * 1024

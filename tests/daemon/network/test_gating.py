@@ -10,9 +10,9 @@ from libp2p.identity.identify.pb.identify_pb2 import Identify
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import SETTINGS, Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S
-from coterie.network.host.gating import REQUIRED_TRUST, Trust, is_allowed, require_listed
-from coterie.network.messaging.framing import StreamBroken, open_stream, read_message, reset_stream
-from coterie.network.settings import ANYONE
+from coterie.node.network.host.gating import REQUIRED_TRUST, Trust, is_allowed, require_listed
+from coterie.node.network.messaging.framing import StreamBroken, open_stream, read_message, reset_stream
+from coterie.node.network.settings import ANYONE
 
 pytestmark = pytest.mark.libp2p
 

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from contracts.libp2p_node import SETTINGS, open_libp2p_node, wait_until_connected
-from coterie.network import host_names
-from coterie.network.host_names import resolve_host
+from coterie.node.network import host_names
+from coterie.node.network.host_names import resolve_host
 
 pytestmark = pytest.mark.libp2p
 

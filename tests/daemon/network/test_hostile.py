@@ -21,17 +21,17 @@ from libp2p.utils import encode_varint_prefixed
 from contracts.hostile_peer import HostilePeer, open_hostile_peer, write_raw_frames
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, fetch_all, poll_until
-from coterie.network.addresses import Multiaddr
-from coterie.network.discovery.membership_handshake import HANDSHAKE_PROTOCOL
-from coterie.network.messaging.fetches import FETCH_PROTOCOL
-from coterie.network.messaging.frames import FRAMES_PROTOCOL
-from coterie.network.messaging.framing import encode_frame
-from coterie.network.messaging.gossip import derive_topic
-from coterie.network.reachability.autonat import AUTONAT_PROTOCOL
-from coterie.network.relaying.circuits import HOP_PROTOCOL, STOP_PROTOCOL
-from coterie.network.relaying.dcutr import DCUTR_PROTOCOL
-from coterie.network.transport.connection import get_transport
-from coterie.network.transport.muxer import YamuxConnection
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.discovery.membership_handshake import HANDSHAKE_PROTOCOL
+from coterie.node.network.messaging.fetches import FETCH_PROTOCOL
+from coterie.node.network.messaging.frames import FRAMES_PROTOCOL
+from coterie.node.network.messaging.framing import encode_frame
+from coterie.node.network.messaging.gossip import derive_topic
+from coterie.node.network.reachability.autonat import AUTONAT_PROTOCOL
+from coterie.node.network.relaying.circuits import HOP_PROTOCOL, STOP_PROTOCOL
+from coterie.node.network.relaying.dcutr import DCUTR_PROTOCOL
+from coterie.node.network.transport.connection import get_transport
+from coterie.node.network.transport.muxer import YamuxConnection
 from coterie_protocols.stimuli import GossipReceived, PeerConnected, PeerDisconnected
 
 if TYPE_CHECKING:

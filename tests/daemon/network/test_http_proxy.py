@@ -10,9 +10,9 @@ import trio
 
 from contracts.libp2p_node import SETTINGS, make_node_key, open_libp2p_node, wait_until_connected
 from contracts.network_contract import poll_until
-from coterie.network.connections import dialer
-from coterie.network.connections.proxy_dialer import ProxyDialer
-from coterie.network.http_proxy import HttpProxy, ProxyError, read_proxy
+from coterie.node.network.connections import dialer
+from coterie.node.network.connections.proxy_dialer import ProxyDialer
+from coterie.node.network.http_proxy import HttpProxy, ProxyError, read_proxy
 from coterie_protocols.errors import UserError
 from support.connect_proxy import USER_INFO, ConnectProxy
 
@@ -30,7 +30,7 @@ async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[tuple[Connec
         raise OSError("cannot resolve the name")
 
     monkeypatch.setattr(dialer, "resolve_host", fail_to_resolve)
-    monkeypatch.setattr("coterie.network.transport.websocket.resolve_host", fail_to_resolve)
+    monkeypatch.setattr("coterie.node.network.transport.websocket.resolve_host", fail_to_resolve)
     proxy = ConnectProxy({})
     async with trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, proxy.handle, 0, host="127.0.0.1"))

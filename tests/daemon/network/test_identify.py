@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.network.host.identify import filter_for_requester
+from coterie.node.network.host.identify import filter_for_requester
 
 LOOPBACK, PRIVATE, GLOBAL = "/ip4/127.0.0.1/tcp/1", "/ip4/192.168.1.7/tcp/1", "/ip4/8.8.8.8/tcp/1"
 GLOBAL_6, LOCAL_6, NAMED = "/ip6/2a00::1/tcp/1", "/ip6/fd00::1/tcp/1", "/dns4/ours.example/tcp/1"

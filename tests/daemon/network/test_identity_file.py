@@ -7,7 +7,12 @@ from pathlib import Path
 import pytest
 from nacl.signing import SigningKey as NaclKey
 
-from coterie.network.identity_file import create_identity, encode_private_key, load_identity, load_or_create_identity
+from coterie.node.network.identity_file import (
+    create_identity,
+    encode_private_key,
+    load_identity,
+    load_or_create_identity,
+)
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
 
@@ -97,5 +102,5 @@ def test_key_with_public_half_is_accepted(tmp_path: Path) -> None:
 
 
 def test_import_does_not_load_libp2p() -> None:
-    code = "import sys, coterie.network.identity_file; sys.exit('libp2p' in sys.modules or 'trio' in sys.modules)"
+    code = "import sys, coterie.node.network.identity_file; sys.exit('libp2p' in sys.modules or 'trio' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False, timeout=30).returncode == 0

@@ -14,10 +14,10 @@ from structlog.testing import capture_logs
 
 from contracts.libp2p_node import SETTINGS, connect, open_libp2p_node, wait_until_connected
 from contracts.network_contract import DEADLINE_S, poll_until
-from coterie.network.addresses import Multiaddr, split_multiaddr
-from coterie.network.report import LiveCounters
-from coterie.network.transport import listener as listening
-from coterie.network.transport.admission import HostAdmission
+from coterie.node.network.addresses import Multiaddr, split_multiaddr
+from coterie.node.network.report import LiveCounters
+from coterie.node.network.transport import listener as listening
+from coterie.node.network.transport.admission import HostAdmission
 
 if TYPE_CHECKING:
     from libp2p.io.abc import ReadWriteCloser

@@ -8,7 +8,7 @@ from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicat
 from libp2p.utils import encode_delim
 from trio.testing import MockClock
 
-from coterie.network.messaging.multistream import MULTISTREAM_HEADER, NOT_AVAILABLE, LazyMultiselectClient
+from coterie.node.network.messaging.multistream import MULTISTREAM_HEADER, NOT_AVAILABLE, LazyMultiselectClient
 
 ONE, TWO, THREE = ("/one/1", "/two/1", "/three/1")
 

@@ -17,13 +17,13 @@ from contracts.hostile_peer import HostilePeer, open_hostile_peer
 from contracts.libp2p_node import SETTINGS, Libp2pNode, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, poll_until
 from contracts.relay_helpers import connect_to
-from coterie.network.addresses import Multiaddr
-from coterie.network.host.gating import REQUIRED_TRUST, Trust
-from coterie.network.messaging.frames import FRAMES_PROTOCOL
-from coterie.network.messaging.framing import StreamBroken, encode_frame, open_stream, write
-from coterie.network.transport import muxer
-from coterie.network.transport.connection import get_transport
-from coterie.network.transport.muxer import READ_AHEAD_BYTES, YamuxConnection, _ReadAhead
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.host.gating import REQUIRED_TRUST, Trust
+from coterie.node.network.messaging.frames import FRAMES_PROTOCOL
+from coterie.node.network.messaging.framing import StreamBroken, encode_frame, open_stream, write
+from coterie.node.network.transport import muxer
+from coterie.node.network.transport.connection import get_transport
+from coterie.node.network.transport.muxer import READ_AHEAD_BYTES, YamuxConnection, _ReadAhead
 from coterie_protocols.stimuli import PeerConnected
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock
 
 from contracts.libp2p_node import connect, open_libp2p_node
-from coterie.network.connections.neighbors import Neighbors
-from coterie.network.connections.network_changes import (
+from coterie.node.network.connections.neighbors import Neighbors
+from coterie.node.network.connections.network_changes import (
     ASLEEP_S_MIN,
     TICK_S,
     DefaultGateway,
@@ -18,10 +18,10 @@ from coterie.network.connections.network_changes import (
     parse_default_gateway,
     wait_for_gateway_change,
 )
-from coterie.network.connections.reconnect import Reconnector
-from coterie.network.connections.table import ConnectionTable
-from coterie.network.own_addresses import OwnAddresses
-from coterie.network.transport.connection import USER_TIMEOUT_MS, iter_layers
+from coterie.node.network.connections.reconnect import Reconnector
+from coterie.node.network.connections.table import ConnectionTable
+from coterie.node.network.own_addresses import OwnAddresses
+from coterie.node.network.transport.connection import USER_TIMEOUT_MS, iter_layers
 from coterie_protocols.stimuli import PeerConnected, PeerDisconnected
 
 ROUTES = """\

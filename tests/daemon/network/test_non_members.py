@@ -12,13 +12,13 @@ from libp2p.peer.id import ID
 
 from contracts.hostile_peer import HostilePeer, open_hostile_peer, register_protocol
 from coterie.app.init_and_join import init_coterie
-from coterie.network.addresses import Multiaddr
-from coterie.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL
-from coterie.network.discovery.membership_handshake import HANDSHAKE_PROTOCOL
-from coterie.network.messaging.fetches import FETCH_PROTOCOL
-from coterie.network.messaging.frames import FRAMES_PROTOCOL
-from coterie.network.messaging.framing import StreamBroken, open_stream
-from coterie.network.messaging.gossip import derive_topic
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL
+from coterie.node.network.discovery.membership_handshake import HANDSHAKE_PROTOCOL
+from coterie.node.network.messaging.fetches import FETCH_PROTOCOL
+from coterie.node.network.messaging.frames import FRAMES_PROTOCOL
+from coterie.node.network.messaging.framing import StreamBroken, open_stream
+from coterie.node.network.messaging.gossip import derive_topic
 from coterie_protocols.encoding import Cid, encode_link
 from coterie_protocols.membership.rendezvous import derive_rendezvous_key, get_active_epochs
 from support.real_daemon import DaemonProcess, kill_on_exit

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.network.reachability.observed import (
+from coterie.node.network.reachability.observed import (
     OBSERVATION_AGE_S_MAX,
     OBSERVATIONS_MAX,
     Endpoint,

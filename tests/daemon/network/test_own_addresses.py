@@ -1,6 +1,6 @@
 """Tests for selecting and ordering the addresses that a node advertises."""
 
-from coterie.network.own_addresses import OwnAddresses
+from coterie.node.network.own_addresses import OwnAddresses
 from coterie_protocols.sync.messages import ADDRESSES_MAX
 
 LISTENED = "/ip4/10.0.0.2/tcp/7411"

@@ -10,17 +10,17 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.network.connections.network_changes import DefaultGateway
-from coterie.network.own_addresses import OwnAddresses
-from coterie.network.reachability.port_mapping import forwarding
-from coterie.network.reachability.port_mapping.forwarding import (
+from coterie.node.network.connections.network_changes import DefaultGateway
+from coterie.node.network.own_addresses import OwnAddresses
+from coterie.node.network.reachability.port_mapping import forwarding
+from coterie.node.network.reachability.port_mapping.forwarding import (
     PortMappingService,
     find_forwardable_port,
     validate_mapping,
 )
-from coterie.network.reachability.port_mapping.gateways import Mapper, PortMapping, PortMappingError
-from coterie.network.report import MappingProtocol
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.reachability.port_mapping.gateways import Mapper, PortMapping, PortMappingError
+from coterie.node.network.report import MappingProtocol
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 
 HOME = DefaultGateway(IPv4Address("192.168.7.1"), IPv4Address("192.168.7.2"))

@@ -9,14 +9,14 @@ from random import Random
 import pytest
 import trio
 
-from coterie.network.reachability.port_mapping.gateways import (
+from coterie.node.network.reachability.port_mapping.gateways import (
     UDP_PORT,
     PortMapping,
     PortMappingError,
     get_renewal_delay_s,
     iter_retry_timeouts,
 )
-from coterie.network.reachability.port_mapping.nat_pmp import NatPmpMapper
+from coterie.node.network.reachability.port_mapping.nat_pmp import NatPmpMapper
 
 ADDRESS_RESPONSE = bytes.fromhex("00 80 0000 00000007 cb007105")
 MAPPING_RESPONSE = bytes.fromhex("00 82 0000 00000007 1cf3 1cf4 00000258")

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.network.reachability.port_mapping import nat_pmp, pcp
-from coterie.network.reachability.port_mapping.gateways import MappingRejected, PortMapping
+from coterie.node.network.reachability.port_mapping import nat_pmp, pcp
+from coterie.node.network.reachability.port_mapping.gateways import MappingRejected, PortMapping
 from coterie_protocols.errors import BadMessage
 
 NONCE = bytes(range(12))

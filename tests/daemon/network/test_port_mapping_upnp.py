@@ -11,8 +11,8 @@ import pytest
 if sys.version_info >= (3, 14):
     pytest.importorskip("miniupnpc", reason="miniupnpc has no wheel for Python 3.14")
 
-from coterie.network.reachability.port_mapping.gateways import PortMapping, PortMappingError
-from coterie.network.reachability.port_mapping.upnp import OTHER_PORTS_TRIED, UpnpMapper
+from coterie.node.network.reachability.port_mapping.gateways import PortMapping, PortMappingError
+from coterie.node.network.reachability.port_mapping.upnp import OTHER_PORTS_TRIED, UpnpMapper
 
 
 @dataclass

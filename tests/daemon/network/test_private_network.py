@@ -10,8 +10,8 @@ import trio
 from contracts.hostile_peer import open_hostile_peer
 from contracts.libp2p_node import SETTINGS, connect, open_libp2p_node
 from contracts.network_contract import DEADLINE_S
-from coterie.network.connections.dialer import format_root_cause
-from coterie.network.transport.private_network import CLOSED_EARLY_MESSAGE, create_xsalsa20
+from coterie.node.network.connections.dialer import format_root_cause
+from coterie.node.network.transport.private_network import CLOSED_EARLY_MESSAGE, create_xsalsa20
 from coterie.settings.settings_file import read_network_key
 from coterie_protocols.errors import UserError
 

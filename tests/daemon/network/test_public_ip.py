@@ -11,9 +11,9 @@ import trio
 import trustme
 from trio.testing import MockClock
 
-from coterie.network.connections.network_changes import DefaultGateway
-from coterie.network.own_addresses import OwnAddresses
-from coterie.network.reachability.public_ip import (
+from coterie.node.network.connections.network_changes import DefaultGateway
+from coterie.node.network.own_addresses import OwnAddresses
+from coterie.node.network.reachability.public_ip import (
     IPV4,
     IPV6,
     AddressFamily,
@@ -25,7 +25,7 @@ from coterie.network.reachability.public_ip import (
     collect_votes,
     decode_address_untrusted,
 )
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from support.fake_web_server import FakeWebServer, HttpRequest, Reply, serve_fake_web

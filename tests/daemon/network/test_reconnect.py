@@ -10,10 +10,10 @@ import trio
 import trio.testing
 
 from contracts.libp2p_node import SETTINGS, make_node_key
-from coterie.network.connections.address_book import AddressBook
-from coterie.network.connections.reconnect import Reconnector
-from coterie.network.report import LiveCounters
-from coterie.network.settings import NetworkSettings
+from coterie.node.network.connections.address_book import AddressBook
+from coterie.node.network.connections.reconnect import Reconnector
+from coterie.node.network.report import LiveCounters
+from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.identity import PeerId
 
 LOCAL_PEER, MEMBER = make_node_key(1).peer_id, make_node_key(2).peer_id

@@ -21,17 +21,17 @@ from contracts.relay_helpers import (
     reserve,
     speed_up_relaying,
 )
-from coterie.network.addresses import Multiaddr
-from coterie.network.connections.links import Route
-from coterie.network.connections.table import ConnectionTable
-from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
-from coterie.network.reachability import monitor, observed
-from coterie.network.reachability.autonat import AutoNat
-from coterie.network.relaying import service
-from coterie.network.relaying.circuits import HOP_PROTOCOL, build_hop_connect, decode_limit
-from coterie.network.transport import connection
-from coterie.peer import blob_download
-from coterie.ports.network import Unreachable
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.connections.links import Route
+from coterie.node.network.connections.table import ConnectionTable
+from coterie.node.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
+from coterie.node.network.reachability import monitor, observed
+from coterie.node.network.reachability.autonat import AutoNat
+from coterie.node.network.relaying import service
+from coterie.node.network.relaying.circuits import HOP_PROTOCOL, build_hop_connect, decode_limit
+from coterie.node.network.transport import connection
+from coterie.node.ports.network import Unreachable
+from coterie.node.transfer import blob_download
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.stimuli import GossipReceived, PeerDisconnected
 from coterie_protocols.sync.requests import BlobRequest, decode_request_untrusted, encode_request

@@ -7,9 +7,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.network.addresses import Multiaddr
-from coterie.network.relaying.server import RelayLimits, RelaySlots, splice_streams
-from coterie.network.transport.connection import Circuit, CircuitLimit
+from coterie.node.network.addresses import Multiaddr
+from coterie.node.network.relaying.server import RelayLimits, RelaySlots, splice_streams
+from coterie.node.network.transport.connection import Circuit, CircuitLimit
 from coterie_protocols.identity import PeerId
 
 LIMIT = CircuitLimit(120.0, 100_000)

@@ -3,10 +3,10 @@
 import pytest
 
 from contracts.libp2p_node import make_node_key
-from coterie.network.connections.address_book import AddressBook
-from coterie.network.connections.targets import DialTargets, select_ring_peers
-from coterie.network.report import LiveCounters
-from coterie.ports.network import AddressSource
+from coterie.node.network.connections.address_book import AddressBook
+from coterie.node.network.connections.targets import DialTargets, select_ring_peers
+from coterie.node.network.report import LiveCounters
+from coterie.node.ports.network import AddressSource
 from coterie_protocols.identity import PeerId
 from support.nightly import mark_nightly
 

@@ -7,9 +7,9 @@ from libp2p.io.abc import ReadWriteCloser
 from libp2p.io.exceptions import ConnectionClosedError
 from libp2p.network.connection.raw_connection import RawConnection
 
-from coterie.network.host.gating import Trust
-from coterie.network.settings import NetworkSettings
-from coterie.network.transport.throttling import (
+from coterie.node.network.host.gating import Trust
+from coterie.node.network.settings import NetworkSettings
+from coterie.node.network.transport.throttling import (
     BURST_S,
     FRAME_S,
     HANDSHAKE_BYTES_MAX,

@@ -8,8 +8,8 @@ import trio
 
 from contracts.libp2p_node import SETTINGS, connect, open_libp2p_node
 from contracts.network_contract import fetch_all, poll_until
-from coterie.network.transport.muxer import UNREAD_BYTES_MAX, YamuxConnection
-from coterie.network.transport.window_growth import BASE_WINDOW_BYTES, EXTRA_BYTES_MAX, WindowGrowth
+from coterie.node.network.transport.muxer import UNREAD_BYTES_MAX, YamuxConnection
+from coterie.node.network.transport.window_growth import BASE_WINDOW_BYTES, EXTRA_BYTES_MAX, WindowGrowth
 
 MIB = 1024 * 1024
 
@@ -65,7 +65,7 @@ async def test_window_grows_although_a_ping_was_measured_too_short(monkeypatch: 
     """py-libp2p attributes a response to the latest ping, although it may belong to an earlier one."""
     monkeypatch.setattr(YamuxConnection, "rtt_s", 1e-6)
     monkeypatch.setattr("libp2p.stream_muxer.yamux.yamux.Yamux.rtt", lambda _: 60.0)
-    monkeypatch.setattr("coterie.network.transport.muxer.read_tcp_rtt_s_min", lambda _: 60.0)
+    monkeypatch.setattr("coterie.node.network.transport.muxer.read_tcp_rtt_s_min", lambda _: 60.0)
 
     async def answer(_: bytes) -> AsyncGenerator[bytes]:
         yield bytes(4 * MIB)

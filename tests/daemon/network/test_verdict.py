@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.network.own_addresses import OwnAddress
-from coterie.network.path_advice import Member
-from coterie.network.report import (
+from coterie.node.network.own_addresses import OwnAddress
+from coterie.node.network.path_advice import Member
+from coterie.node.network.report import (
     ConnectionsReport,
     DialReport,
     MappingReport,
@@ -17,7 +17,7 @@ from coterie.network.report import (
     RelayReport,
     UnreachedReport,
 )
-from coterie.network.verdict import Reach, build_verdict
+from coterie.node.network.verdict import Reach, build_verdict
 
 LOOPBACK = OwnAddress("/ip4/127.0.0.1/tcp/7411", "listened")
 LOCAL = OwnAddress("/ip4/192.168.7.2/tcp/7411", "listened")

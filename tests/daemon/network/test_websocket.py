@@ -16,8 +16,8 @@ from wsproto.events import BytesMessage, Event, Ping, TextMessage
 from contracts.hostile_peer import open_hostile_peer
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node, wait_until_connected
 from contracts.network_contract import DEADLINE_S, NetworkContract, NodePair, poll_until
-from coterie.network.addresses import split_multiaddr
-from coterie.network.transport.websocket import PINGS_MAX, WebSocket
+from coterie.node.network.addresses import split_multiaddr
+from coterie.node.network.transport.websocket import PINGS_MAX, WebSocket
 
 pytestmark = pytest.mark.libp2p
 

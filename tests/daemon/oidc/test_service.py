@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from coterie.admin.backup.contents import iter_files
+from coterie.app.backup.contents import iter_files
 from coterie.cluster.oidc_signers import RETIRED_KEYS_MAX, list_signers, read_keys
 from coterie.features.oidc.keys import KeyFile
 from coterie.features.oidc.service import KEY_FILE, OidcService

@@ -6,7 +6,7 @@ import pytest
 
 from coterie.features.oidc.claims import CLAIM_NAMES, CLEANUP_S_MAX
 from coterie.features.oidc.signer import SigningReply, SigningRequest
-from coterie.ports.network import Unreachable
+from coterie.node.ports.network import Unreachable
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.clock.submission import RULES_V3
 from coterie_protocols.sync.messages import VERSION

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.node.store.sqlite import SqliteStore
 from coterie.p2p.ledger_file import LedgerFile
-from coterie.store.sqlite import SqliteStore
 
 
 def test_an_unreferenced_ledger_closes_its_database(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from contracts.artifact_store_contract import MISSING_CID, ArtifactStoreContract, OpenArtifactStore
-from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.store.blobs import FileBlobs
+from coterie.node.peer.artifact_store import BlobArtifactStore
+from coterie.node.store.blobs import FileBlobs
 from coterie_protocols.clock.ops import ARTIFACTS_MAX, CACHES_MAX, Artifact, Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError

@@ -10,8 +10,8 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from coterie.peer.blob_copies import COPY_S_MAX, BlobCopier
-from coterie.ports.network import Unreachable
+from coterie.node.ports.network import Unreachable
+from coterie.node.transfer.blob_copies import COPY_S_MAX, BlobCopier
 from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId

@@ -18,16 +18,16 @@ from coterie.cluster.runs.logs import RunLogs
 from coterie.cluster.runs.steps import fetch_records
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.features.monitoring.notifications.summarizer import RunDetails
-from coterie.peer import blob_download
-from coterie.peer.blob_download import HEAD_BYTES
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.disk_quotas import DiskQuotas
-from coterie.peer.fetch_server import create_fetch_handler
-from coterie.ports.blobs import StoredBlob
-from coterie.ports.network import Unreachable
-from coterie.store.blobs import BlobStore
-from coterie.store.blobs.partial_files import RETAINED_BYTES_MIN, RETAINED_FILES_MAX
-from coterie.store.blobs.source_chunks import StoredSourceChunks
+from coterie.node.ports.blobs import StoredBlob
+from coterie.node.ports.network import Unreachable
+from coterie.node.store.blobs import BlobStore
+from coterie.node.store.blobs.partial_files import RETAINED_BYTES_MIN, RETAINED_FILES_MAX
+from coterie.node.store.blobs.source_chunks import StoredSourceChunks
+from coterie.node.transfer import blob_download
+from coterie.node.transfer.blob_download import HEAD_BYTES
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.disk_quotas import DiskQuotas
+from coterie.node.transfer.fetch_server import create_fetch_handler
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater

@@ -13,15 +13,15 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coterie.peer.blob_fetcher import (
+from coterie.node.ports.network import Unreachable
+from coterie.node.transfer.blob_fetcher import (
     CONCURRENT_FETCHES_MAX,
     QUEUED_FETCHES_MAX,
     REJOIN_S_MAX,
     STALL_TIMEOUT_S,
     BlobFetcher,
 )
-from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
-from coterie.ports.network import Unreachable
+from coterie.node.transfer.disk_quotas import DiskQuotas, QuotaExceeded
 from coterie.system.disk import DiskFailed
 from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.errors import TryLater
@@ -248,7 +248,7 @@ async def test_backup_waits_for_a_possible_holder_to_connect(
     async def confirm_if_connected(network, peer, request) -> bool:
         return peer in network.connected()
 
-    monkeypatch.setattr("coterie.peer.blob_fetcher.wait_until_stored", confirm_if_connected)
+    monkeypatch.setattr("coterie.node.transfer.blob_fetcher.wait_until_stored", confirm_if_connected)
     harness.stores.held, harness.network.connected_peers = {FIRST: {CID: DATA}}, {FIRST}
     harness.copies.prefetch((CID,), (FIRST,), upstream=(SECOND,), is_backup=True)
     with trio.move_on_after(REJOIN_S_MAX + 1):
@@ -265,7 +265,7 @@ async def test_nearly_complete_download_does_not_wait_for_a_nearby_member(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, position: int, shares: bool
 ) -> None:
     search = AsyncMock(return_value=None)
-    monkeypatch.setattr("coterie.peer.blob_fetcher.find_possible_downloaders", search)
+    monkeypatch.setattr("coterie.node.transfer.blob_fetcher.find_possible_downloaders", search)
     monkeypatch.setattr(MemoryFiles, "get_partial_size", lambda self, cid: position)
     monkeypatch.setattr(BlobFetcher, "_receive", AsyncMock())
     await harness.copies.require((CID,), (), size_bytes=100)

@@ -10,9 +10,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.link_speeds import LinkSpeeds
-from coterie.ports.network import Unreachable
+from coterie.node.ports.network import Unreachable
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.link_speeds import LinkSpeeds
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.requests import AwaitRequest, Progress, decode_request_untrusted, encode_progress

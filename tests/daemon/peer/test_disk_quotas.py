@@ -7,9 +7,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
-from coterie.ports.blobs import StoredBlob
-from coterie.store.blobs import FileBlobs
+from coterie.node.ports.blobs import StoredBlob
+from coterie.node.store.blobs import FileBlobs
+from coterie.node.transfer.disk_quotas import DiskQuotas, QuotaExceeded
 from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import DiskQuotaChanged
 from protocols.builders import key

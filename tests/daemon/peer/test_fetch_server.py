@@ -8,10 +8,10 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.peer.fetch_server import CHUNK_BYTES, UploadProgress, create_fetch_handler, read_blob
-from coterie.ports.network import Serve
-from coterie.runner.output.logs import FileLogs
-from coterie.store.blobs import BlobStore, FileBlobs
+from coterie.actions.runner.output.logs import FileLogs
+from coterie.node.ports.network import Serve
+from coterie.node.store.blobs import BlobStore, FileBlobs
+from coterie.node.transfer.fetch_server import CHUNK_BYTES, UploadProgress, create_fetch_handler, read_blob
 from coterie_protocols.clock.event import SEQ_MAX
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import encode

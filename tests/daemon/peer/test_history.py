@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from contracts.event_factory import make_history, make_signing_key
-from coterie.peer.history import DAY_MS, MARKS_KEY, UNLIMITED_RETENTION_MARKS_MAX, HistoryRetention
+from coterie.node.peer.history import DAY_MS, MARKS_KEY, UNLIMITED_RETENTION_MARKS_MAX, HistoryRetention
 from coterie_protocols.identity import PeerId
 from simulation.memory_store import MemoryStore
 

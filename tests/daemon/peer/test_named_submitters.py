@@ -5,7 +5,7 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from coterie.peer.named_submitters import SubmitterResolver
+from coterie.node.peer.named_submitters import SubmitterResolver
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.policy import Policy
 from coterie_protocols.scheduling.notes import NAMES_TOPIC

@@ -8,9 +8,9 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from coterie.peer.inbox import STIMULI_PER_COMMIT_MAX
-from coterie.peer.peer import PeerSettings
-from coterie.store.errors import StoreFailed
+from coterie.node.peer.inbox import STIMULI_PER_COMMIT_MAX
+from coterie.node.peer.peer import PeerSettings
+from coterie.node.store.errors import StoreFailed
 from coterie_protocols.clock.ops import TASKS_MAX, RunId
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.stimuli import FrameReceived, ShutdownStarted, TaskResult

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coterie.peer.checks.signature_checks import FRAMES_BEFORE_START, RETRY_S, SubprocessVerifier
+from coterie.node.peer.checks.signature_checks import FRAMES_BEFORE_START, RETRY_S, SubprocessVerifier
 from coterie_protocols.clock.event import NO_VERIFIED_SIGNATURES, verify_signatures
 from coterie_protocols.sync.message_encoding import encode_events
 from protocols.builders import EventBuilder

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from structlog.testing import capture_logs
 
-from coterie.peer.task_log import ExecutionLog
+from coterie.node.peer.task_log import ExecutionLog
 from support.executions_harness import make_executions, make_shell_step, make_step, run_to_completion
 
 

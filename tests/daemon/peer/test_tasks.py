@@ -11,9 +11,9 @@ from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from coterie.cluster.view_builders import build_run_view
-from coterie.peer.disk_quotas import QuotaExceeded
-from coterie.peer.peer import PeerSettings
-from coterie.ports.tasks import LogWriter
+from coterie.node.peer.peer import PeerSettings
+from coterie.node.ports.tasks import LogWriter
+from coterie.node.transfer.disk_quotas import QuotaExceeded
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Done, Release, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid

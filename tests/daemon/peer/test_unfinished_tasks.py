@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.peer.unfinished_tasks import UnfinishedTasks
+from coterie.node.peer.unfinished_tasks import UnfinishedTasks
 from coterie_protocols.encoding import event_cid_from_digest
 
 CLAIM, OTHER = event_cid_from_digest(bytes(32)), event_cid_from_digest(b"\1" * 32)

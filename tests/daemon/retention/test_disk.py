@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
+from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.spares import Recipe, SpareKey, Spares
+from coterie.actions.sandbox.isolation.isolation import NOT_CONFINED, Isolation
+from coterie.cluster.retention.collector import BlobCollector
+from coterie.cluster.retention.disk import IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
+from coterie.cluster.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
+from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
 from coterie.cluster.runs.missing_blobs import FileGone
-from coterie.retention.collector import BlobCollector
-from coterie.retention.disk import IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
-from coterie.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
-from coterie.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
-from coterie.runner.containers.image_space import ImageSpace
-from coterie.runner.spares import Recipe, SpareKey, Spares
-from coterie.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid

@@ -3,8 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.ports.blobs import StoredBlob
-from coterie.retention.eviction import (
+from coterie.cluster.retention.eviction import (
     DAY_MS,
     DAY_S,
     GRACE_PERIOD_MS,
@@ -14,6 +13,7 @@ from coterie.retention.eviction import (
     select_by_size_and_age,
     select_least_recently_used,
 )
+from coterie.node.ports.blobs import StoredBlob
 from coterie_protocols.encoding import Cid
 
 NOW_MS = 100 * DAY_MS

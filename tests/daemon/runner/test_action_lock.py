@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.source.extraction import read_source_file
-from coterie.source.tree import pack_for_run
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.source.extraction import read_source_file
+from coterie.actions.source.tree import pack_for_run
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import DeniedByPolicy, Policy
 from coterie_protocols.workflow.action_lock import LOCK_FILE, read_action_lock_untrusted

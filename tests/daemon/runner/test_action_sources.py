@@ -11,11 +11,11 @@ from tempfile import mkdtemp
 import pytest
 import trio
 
-from coterie.runner.actions.action_errors import ActionNotFound
-from coterie.runner.actions.action_finder import load_called_workflows
-from coterie.runner.actions.action_git import FETCH_S_MAX
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.actions.action_errors import ActionNotFound
+from coterie.actions.runner.actions.action_finder import load_called_workflows
+from coterie.actions.runner.actions.action_git import FETCH_S_MAX
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission

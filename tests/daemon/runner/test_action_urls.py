@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from daemon.runner.test_action_sources import hub as hub
 from daemon.runner.test_action_sources import serve_hub
 from support.runner_harness import SHORT_GRACE, RunnerHarness

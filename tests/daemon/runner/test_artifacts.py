@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coterie.formats.artifact_file import compute_artifact_id
-from coterie.peer.artifact_store import BlobArtifactStore
+from coterie.node.peer.artifact_store import BlobArtifactStore
 from coterie_protocols.clock.ops import Artifact
 from support.runner_harness import RUN, RunnerHarness
 

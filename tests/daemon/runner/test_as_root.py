@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.job_helpers import as_root
-from coterie.runner.job_helpers.as_root import (
+from coterie.actions.runner.job_helpers import as_root
+from coterie.actions.runner.job_helpers.as_root import (
     find_missing_packages,
     parse_replaced_packages,
     parse_sudo_arguments,
     strip_apt_options,
 )
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 NOBODY = 65534

@@ -7,9 +7,9 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.runner.jobs.cancellation import Cancellation, Timeouts
-from coterie.runner.steps.background_steps import BackgroundSteps
-from coterie.runner.steps.step_use import JobStepFailed, StepStopped
+from coterie.actions.runner.jobs.cancellation import Cancellation, Timeouts
+from coterie.actions.runner.steps.background_steps import BackgroundSteps
+from coterie.actions.runner.steps.step_use import JobStepFailed, StepStopped
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers import builds
-from coterie.runner.steps.step_use import JobStepFailed
+from coterie.actions.runner.images import builds
+from coterie.actions.runner.steps.step_use import JobStepFailed
 
 
 def test_copies_the_files_that_it_may_not_link_up_to_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in import cache, load_built_in, tools, upload_artifact
+from coterie.actions.runner.built_in import cache, load_built_in, tools, upload_artifact
 from support.runner_harness import RunnerHarness
 
 INTERFACES = {

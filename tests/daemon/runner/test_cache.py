@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.caches import compute_cache_version, find_matching_caches, get_cache_scopes
+from coterie.actions.runner.caches import compute_cache_version, find_matching_caches, get_cache_scopes
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.runner.service.cache_pack import VERSION, Pack, read_pack_untrusted
-from coterie.runner.service.cache_service import SMALL_MAX, CacheService
-from coterie.runner.service.http import HttpRequest, ToolkitHttpError
-from coterie.runner.service.storage import STORAGE_PREFIX, Storage
+from coterie.actions.runner.service.cache_pack import VERSION, Pack, read_pack_untrusted
+from coterie.actions.runner.service.cache_service import SMALL_MAX, CacheService
+from coterie.actions.runner.service.http import HttpRequest, ToolkitHttpError
+from coterie.actions.runner.service.storage import STORAGE_PREFIX, Storage
+from coterie.node.peer.artifact_store import BlobArtifactStore
 from coterie_protocols.clock.ops import CACHES_MAX, Cache
 from coterie_protocols.errors import BadMessage
 from support.runner_harness import RunnerHarness
@@ -105,7 +105,7 @@ async def test_all_small_caches_of_a_job_are_restorable(tmp_path: Path) -> None:
 
 async def test_many_large_caches_leave_capacity_for_an_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """BuildKit saves the layers first and the index that refers to them last."""
-    monkeypatch.setattr("coterie.runner.service.cache_service.SMALL_BYTES_MAX", 1000)
+    monkeypatch.setattr("coterie.actions.runner.service.cache_service.SMALL_BYTES_MAX", 1000)
     jobs = JobSequence(tmp_path)
     jobs.begin()
     for key in OBJECTS[: CACHES_MAX + 8]:

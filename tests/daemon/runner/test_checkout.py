@@ -7,10 +7,10 @@ from typing import Literal
 
 import pytest
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.source.history import append_history
-from coterie.source.tree import pack_source
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.source.history import append_history
+from coterie.actions.source.tree import pack_source
 from support.checkout_harness import CheckoutHarness, run_git
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
@@ -185,7 +185,7 @@ async def test_token_never_appears_in_a_command_line(harness: CheckoutHarness) -
 - run: |
     test "$(git config --get http.https://example.org/.extraheader)" = "AUTHORIZATION: basic {basic}"
     grep -q extraheader $RUNNER_TEMP/calls
-    grep -q coterie.runner.job_helpers $RUNNER_TEMP/calls
+    grep -q coterie.actions.runner.job_helpers $RUNNER_TEMP/calls
     ! grep -e {basic} -e t0ken -e ssh_user $RUNNER_TEMP/calls
 """
     )

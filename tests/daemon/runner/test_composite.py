@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in.action import translate_lines
-from coterie.runner.built_in.container_runtime import _locate_libraries
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.actions.runner.built_in.action import translate_lines
+from coterie.actions.runner.built_in.container_runtime import _locate_libraries
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
 from support.checkout_harness import CheckoutHarness, run_git
 from support.container_engine import IMAGE, require_container_engine
 from support.ordinary_user import NOBODY, run_as_ordinary_user
@@ -158,7 +158,7 @@ async def test_setup_actions_download_into_an_image_without_pip(tmp_path: Path) 
 async def test_actions_run_outside_a_container_in_which_python_does_not_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.runner.containers.job_container.prepare_runtime", lambda _: [])
+    monkeypatch.setattr("coterie.actions.runner.containers.job_container.prepare_runtime", lambda _: [])
     log = await run(make_harness(tmp_path), "- uses: actions/checkout@v5\n- run: test -e file")
     assert "This action runs outside the job container" in log
 

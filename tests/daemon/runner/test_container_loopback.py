@@ -7,8 +7,8 @@ import socket
 import pytest
 import trio
 
-from coterie.runner.containers.loopback import receive_listener
-from coterie.runner.steps.step_use import JobStepFailed
+from coterie.actions.runner.containers.loopback import receive_listener
+from coterie.actions.runner.steps.step_use import JobStepFailed
 
 
 async def hand_over(*descriptors: int) -> trio.SocketListener:

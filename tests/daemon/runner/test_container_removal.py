@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers.engine import Engine, EngineFailed
-from coterie.runner.containers.engines import remove_owned
+from coterie.actions.runner.containers.engine import Engine, EngineFailed
+from coterie.actions.runner.containers.engines import remove_owned
 
 OWNER = "coterie-1-2.3.4"
 ENGINE = """#!/bin/sh

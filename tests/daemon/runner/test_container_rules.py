@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers.engine import Engine, append_hints, find_error_line
-from coterie.runner.containers.pulls import validate_image_name
-from coterie.runner.containers.rules import ContainerRules
-from coterie.runner.containers.services import remove_fixed_ports
-from coterie.runner.containers.spec import ContainerSpec
-from coterie.runner.job_helpers.buildx.options import parse_options
-from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.gpu_pool import GpuAccess
-from coterie.sandbox.isolation.isolation import Level, ResourceLimits
-from coterie.sandbox.workspace import Workspace
+from coterie.actions.runner.containers.engine import Engine, append_hints, find_error_line
+from coterie.actions.runner.containers.rules import ContainerRules
+from coterie.actions.runner.containers.services import remove_fixed_ports
+from coterie.actions.runner.containers.spec import ContainerSpec
+from coterie.actions.runner.images.pulls import validate_image_name
+from coterie.actions.runner.job_helpers.buildx.options import parse_options
+from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.actions.sandbox.gpu_pool import GpuAccess
+from coterie.actions.sandbox.isolation.isolation import Level, ResourceLimits
+from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.gpus import GpuDevice
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.resources import Gpu
@@ -163,7 +163,7 @@ def test_a_volume_is_not_created_through_a_link_that_appears_after_the_check(
             (root / "swapped").symlink_to(outside)
         return resolved
 
-    monkeypatch.setattr("coterie.runner.containers.rules.resolve_links", resolve_and_swap)
+    monkeypatch.setattr("coterie.actions.runner.containers.rules.resolve_links", resolve_and_swap)
     with pytest.raises(JobStepFailed, match="cannot create"):
         rules.resolve_volume(f"{root}/swapped/new:/data")
     assert not list(outside.iterdir())

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers.engines import ContainerInfo
-from coterie.runner.containers.usage import ContainerUsage
+from coterie.actions.runner.containers.engines import ContainerInfo
+from coterie.actions.runner.containers.usage import ContainerUsage
 
 CONTAINER = ContainerInfo("c0ffee", True, {}, {}, {}, "", "", 0.0, pid=7)
 

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.containers.engine import Engine
-from coterie.runner.containers.factory import build_env_options
-from coterie.runner.jobs.package_mirrors import PackageMirrors
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
+from coterie.actions.runner.containers.engine import Engine
+from coterie.actions.runner.containers.factory import build_env_options
+from coterie.actions.runner.jobs.package_mirrors import PackageMirrors
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie.system.machine import get_architecture
 from coterie_protocols.scheduling.step_records import decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
@@ -29,7 +29,7 @@ TIMEOUT_S = 60
 def engine(monkeypatch: pytest.MonkeyPatch) -> Engine:
     """The real engine, probed only once, because `podman info` takes as long as a job."""
     found = require_container_engine()
-    monkeypatch.setattr("coterie.runner.containers.engines.find_engine", lambda _: found)
+    monkeypatch.setattr("coterie.actions.runner.containers.engines.find_engine", lambda _: found)
     return found
 
 
@@ -271,7 +271,7 @@ async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(
     tmp_path: Path, engine: Engine, level: Level, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At `landlock`, the machine's Podman builds, which Coterie allows only for later versions than this may be."""
-    monkeypatch.setattr("coterie.runner.containers.builds._CONFINED_BUILDS_PODMAN", ())
+    monkeypatch.setattr("coterie.actions.runner.images.builds._CONFINED_BUILDS_PODMAN", ())
     hidden = tmp_path / "hidden"
     hidden.mkdir(mode=0o700)
     (hidden / "key").write_text("RUN echo hidden-$((40 + 2))\n")

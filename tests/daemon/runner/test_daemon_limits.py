@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.download_artifact import select_names
-from coterie.runner.output.problem_matchers import _resolve_file
-from coterie.runner.steps.environment_files import prepend_paths
-from coterie.sandbox.untrusted_files import read_guarded
+from coterie.actions.runner.built_in.action import ActionFailed
+from coterie.actions.runner.built_in.download_artifact import select_names
+from coterie.actions.runner.output.problem_matchers import _resolve_file
+from coterie.actions.runner.steps.environment_files import prepend_paths
+from coterie.actions.sandbox.untrusted_files import read_guarded
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.workflow.expressions import ExpressionError, evaluate
 from support.runner_harness import RunnerHarness
@@ -90,7 +90,7 @@ async def test_built_in_actions_search_the_path_in_a_thread(tmp_path: Path, monk
     ],
 )
 async def test_the_values_of_a_job_share_one_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
-    monkeypatch.setattr("coterie.runner.jobs.value_budget.VALUES_BYTES_MAX", 500_000)
+    monkeypatch.setattr("coterie.actions.runner.jobs.value_budget.VALUES_BYTES_MAX", 500_000)
     harness = RunnerHarness(tmp_path)
     result = await harness.run_steps(
         f"- id: first\n  run: {LARGE} >>$GITHUB_OUTPUT\n- {step}\n- {{if: always(), run: echo cleaned}}"
@@ -125,7 +125,7 @@ async def test_no_more_entries_are_kept_than_a_path_can_have(tmp_path: Path, mon
         counts.extend((len(added), len(result := prepend_paths(existing, added))))
         return result
 
-    monkeypatch.setattr("coterie.runner.jobs.job_state.prepend_paths", record)
+    monkeypatch.setattr("coterie.actions.runner.jobs.job_state.prepend_paths", record)
     await RunnerHarness(tmp_path).run_steps("- run: seq 9 >>$GITHUB_PATH\n- run: seq 10 70000 >>$GITHUB_PATH")
     assert max(counts) == 65_536
 
@@ -134,7 +134,7 @@ async def test_no_more_entries_are_kept_than_a_path_can_have(tmp_path: Path, mon
 async def test_nested_actions_cannot_multiply_without_bound(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
-    monkeypatch.setattr(f"coterie.runner.actions.action_finder.{limit}", value)
+    monkeypatch.setattr(f"coterie.actions.runner.actions.action_finder.{limit}", value)
     files = {
         "a/action.yml": "runs: {using: composite, steps: [{uses: $/b}, {uses: $/b}, {uses: $/b}]}",
         "b/action.yml": "runs: {using: composite, steps: [{run: 'true', shell: sh}]}",

@@ -6,7 +6,7 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.formats.debug_protocol import SessionEnded
-from coterie.ports.debugger import PauseRules
+from coterie.node.ports.debugger import PauseRules
 from coterie_protocols.errors import UserError
 from support.debug_harness import debug_workflow, run_script
 from support.runner_harness import make_single_job_workflow

@@ -7,10 +7,10 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from coterie.runner.built_in import load_built_in
-from coterie.runner.built_in.docker_lists import parse_items, parse_lines
-from coterie.runner.containers.platforms import NATIVE_PLATFORM, list_platforms
-from coterie.runner.job_helpers.buildx.options import Export, parse_options
+from coterie.actions.runner.built_in import load_built_in
+from coterie.actions.runner.built_in.docker_lists import parse_items, parse_lines
+from coterie.actions.runner.containers.platforms import NATIVE_PLATFORM, list_platforms
+from coterie.actions.runner.job_helpers.buildx.options import Export, parse_options
 from coterie_protocols.errors import UserError
 from support.image_registry import PASSWORD, USER, serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers.docker_client import find_daemon_variables
+from coterie.actions.runner.containers.docker_client import find_daemon_variables
 from support.image_registry import serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coterie.runner.containers.images import list_base_images
-from coterie.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
+from coterie.actions.runner.images.images import list_base_images
+from coterie.actions.runner.job_helpers.buildx.dockerfile import adapt_dockerfile
 
 
 def adapt(text: str) -> str:

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
-from coterie.runner.job_helpers.buildx.optional_sources import remove_empty_sources
+from coterie.actions.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
+from coterie.actions.runner.job_helpers.buildx.optional_sources import remove_empty_sources
 from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run
 
 pytestmark = NEEDS_JOB_ENGINE

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from conformance.shared_data import CONFORMANCE_DIR, needs_shared_data
-from coterie.runner.files.exchange import ExchangeDirectory, UnexpectedFile
-from coterie.runner.steps.environment_files import (
+from coterie.actions.runner.files.exchange import ExchangeDirectory, UnexpectedFile
+from coterie.actions.runner.steps.environment_files import (
     ENV_BLOCKED,
     BadFileCommand,
     EnvironmentFiles,

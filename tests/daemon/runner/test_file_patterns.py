@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
-from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
+from coterie.actions.runner.files.file_patterns import BadFilePattern, FilePatterns
 from support.node_packages import install_node_packages
 
 FILES = (

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
+from coterie.actions.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Json

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.helper_process import call_helper
-from coterie.runner.job_helpers.__main__ import RESPONSE_PREFIX
-from coterie.sandbox.output_reader import OutputListener
+from coterie.actions.runner.built_in.action import ActionFailed
+from coterie.actions.runner.built_in.helper_process import call_helper
+from coterie.actions.runner.job_helpers.__main__ import RESPONSE_PREFIX
+from coterie.actions.sandbox.output_reader import OutputListener
 
 
 async def call_with_responses(responses: Iterable[str]) -> object:

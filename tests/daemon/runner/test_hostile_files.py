@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.runner.built_in import download_artifact
+from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.formats.artifact_file import SINGLE_FILE_COMMENT, find_single_file, unpack_artifact
-from coterie.runner.built_in import download_artifact
-from coterie.runner.built_in.action import ActionFailed
 from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import UserError
 from support.runner_harness import RunnerHarness

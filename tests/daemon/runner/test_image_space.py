@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers.image_space import ImageSpace
-from coterie.runner.containers.image_stores import open_job_stores
-from coterie.runner.containers.store_directories import hash_name
+from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.images.image_stores import open_job_stores
+from coterie.actions.runner.images.store_directories import hash_name
 from support.image_stores import make_store
 
 

@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.actions.program_action import build_input_variables
-from coterie.runner.built_in import tools
-from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.job_helpers.tools.node import Node
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.actions.program_action import build_input_variables
+from coterie.actions.runner.built_in import tools
+from coterie.actions.runner.built_in.action import ActionFailed
+from coterie.actions.runner.job_helpers.tools.node import Node
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 needs_node = pytest.mark.needs_tool("node")

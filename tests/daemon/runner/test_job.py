@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.runner_settings import JobLimits, RunnerSettings
-from coterie.runner.steps import script_step
-from coterie.sandbox.isolation.failure_hints import build_failure_hints
-from coterie.sandbox.isolation.isolation import Confinement
+from coterie.actions.runner.jobs.runner_settings import JobLimits, RunnerSettings
+from coterie.actions.runner.steps import script_step
+from coterie.actions.sandbox.isolation.failure_hints import build_failure_hints
+from coterie.actions.sandbox.isolation.isolation import Confinement
 from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.step_records import Annotation, decode_steps_untrusted

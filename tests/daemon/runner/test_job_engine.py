@@ -10,14 +10,14 @@ from tempfile import TemporaryDirectory
 import pytest
 import trio
 
-from coterie.runner.containers.engine import NoEngine
-from coterie.runner.containers.image_names import has_loopback_registry, is_official_image, list_exact_names
-from coterie.runner.containers.image_space import ImageSpace
-from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
-from coterie.runner.containers.images import TAG_AGE_MS_MAX, list_base_images
-from coterie.runner.containers.job_engine import find_job_engine
-from coterie.runner.jobs.runner_settings import filter_environment
-from coterie.sandbox.isolation.isolation import Confinement
+from coterie.actions.runner.containers.engine import NoEngine
+from coterie.actions.runner.containers.job_engine import find_job_engine
+from coterie.actions.runner.images.image_names import has_loopback_registry, is_official_image, list_exact_names
+from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.images.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
+from coterie.actions.runner.images.images import TAG_AGE_MS_MAX, list_base_images
+from coterie.actions.runner.jobs.runner_settings import filter_environment
+from coterie.actions.sandbox.isolation.isolation import Confinement
 from coterie.system.wall_clock import unix_ms
 from support.container_engine import IMAGE, build_image_archive, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
@@ -268,7 +268,9 @@ async def test_a_tag_is_pulled_again_after_a_day(
 ) -> None:
     harness = make_harness(tmp_path / "runner")
     for variant, delay_ms in (("-old", 0), ("-new", TAG_AGE_MS_MAX)):
-        monkeypatch.setattr("coterie.runner.containers.images.unix_ms", lambda delay_ms=delay_ms: unix_ms() + delay_ms)
+        monkeypatch.setattr(
+            "coterie.actions.runner.images.images.unix_ms", lambda delay_ms=delay_ms: unix_ms() + delay_ms
+        )
         await run(harness, f"- {{uses: 'docker://{registry.push('app', variant)}', with: {{args: env}}}}")
         assert f"ORIGIN=app{variant}" in harness.log.lines, harness.log.text
 

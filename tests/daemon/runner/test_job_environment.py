@@ -11,13 +11,13 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from coterie.runner.jobs.hosted_tools import explain_missing_programs
-from coterie.runner.jobs.job_request import JobRequest
-from coterie.runner.jobs.package_mirrors import read_package_mirrors
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.runner import LocalRunner
-from coterie.sandbox.isolation import rootless_overlay
-from coterie.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.actions.runner.jobs.hosted_tools import explain_missing_programs
+from coterie.actions.runner.jobs.job_request import JobRequest
+from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.runner import LocalRunner
+from coterie.actions.sandbox.isolation import rootless_overlay
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission

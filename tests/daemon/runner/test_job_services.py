@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.job_helpers.services import installed
-from coterie.runner.job_helpers.services.__main__ import Request, parse_request
-from coterie.runner.job_helpers.services.installed import find_missing_package
-from coterie.runner.job_helpers.services.units import expand_command, parse_unit
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation import isolation
-from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.sandbox.processes.masking import set_account
-from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.actions.runner.job_helpers.services import installed
+from coterie.actions.runner.job_helpers.services.__main__ import Request, parse_request
+from coterie.actions.runner.job_helpers.services.installed import find_missing_package
+from coterie.actions.runner.job_helpers.services.units import expand_command, parse_unit
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation import isolation
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.sandbox.processes.masking import set_account
+from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user's overlays take a minute to prepare")
@@ -68,7 +68,14 @@ def test_unit_syntax() -> None:
 
 
 def test_services_are_never_controlled_outside_the_sandbox() -> None:
-    command = (sys.executable, "-m", "coterie.runner.job_helpers.services", "systemctl", "start", "no-such-service")
+    command = (
+        sys.executable,
+        "-m",
+        "coterie.actions.runner.job_helpers.services",
+        "systemctl",
+        "start",
+        "no-such-service",
+    )
     result = subprocess.run(command, env={}, capture_output=True, text=True, check=False)
     assert (result.returncode, "only in a job" in result.stderr) == (1, True)
 

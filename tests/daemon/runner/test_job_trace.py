@@ -1,6 +1,6 @@
 """Tests for the limits of a job's trace."""
 
-from coterie.runner.jobs.job_trace import LOOKUPS_MAX, JobTrace
+from coterie.actions.runner.jobs.job_trace import LOOKUPS_MAX, JobTrace
 
 
 def test_a_job_with_more_cache_misses_than_are_recorded_is_not_reusable() -> None:

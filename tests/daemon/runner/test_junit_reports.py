@@ -7,9 +7,9 @@ from xml.sax.saxutils import escape, quoteattr
 import pytest
 import trio
 
-from coterie.runner.output.masks import Masker
-from coterie.runner.reports import junit
-from coterie.runner.reports.junit import ReportReader
+from coterie.actions.runner.output.masks import Masker
+from coterie.actions.runner.reports import junit
+from coterie.actions.runner.reports.junit import ReportReader
 from coterie_protocols.scheduling.step_records import (
     FAILED_TESTS_MAX,
     MESSAGE_CHARS_MAX,

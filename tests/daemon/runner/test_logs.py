@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.actions.runner.output.logs import FileLogs
 from coterie.formats.log_file import LINE_CHARS_MAX
-from coterie.runner.output.logs import FileLogs
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.runs.job_evaluator import JobEvaluator
-from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
+from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.runs.job_evaluator import JobEvaluator
+from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.step_records import LOCATION_CHARS_MAX, MESSAGE_CHARS_MAX, decode_steps_untrusted
 from coterie_protocols.workflow.model import Submission

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie.runner.built_in import download_artifact
-from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.download_artifact import select_names
+from coterie.actions.runner.built_in import download_artifact
+from coterie.actions.runner.built_in.action import ActionFailed
+from coterie.actions.runner.built_in.download_artifact import select_names
 from support.node_packages import install_node_packages, run_node
 
 # Names that start with `.` or `!` are omitted: results differ for them if a pattern starts with an optional part.

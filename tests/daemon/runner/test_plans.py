@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner import plans
-from coterie.runner.plans import RunPlanCache
+from coterie.actions.runner import plans
+from coterie.actions.runner.plans import RunPlanCache
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 

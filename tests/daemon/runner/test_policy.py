@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_request import JobRequest
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.job_request import JobRequest
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie_protocols.policy import DeniedByPolicy, Policy
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 

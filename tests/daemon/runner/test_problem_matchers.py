@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from coterie.runner.output import problem_matchers
-from coterie.runner.output.masks import Masker
-from coterie.runner.output.matcher_file import BadMatcher, estimate_expanded_chars, read_matchers
-from coterie.runner.output.problem_matchers import ProblemMatchers
-from coterie.runner.output.step_records import StepOutput
-from coterie.runner.output.workflow_commands import CommandReader
-from coterie.runner.steps.step_use import StepEffects
+from coterie.actions.runner.output import problem_matchers
+from coterie.actions.runner.output.masks import Masker
+from coterie.actions.runner.output.matcher_file import BadMatcher, estimate_expanded_chars, read_matchers
+from coterie.actions.runner.output.problem_matchers import ProblemMatchers
+from coterie.actions.runner.output.step_records import StepOutput
+from coterie.actions.runner.output.workflow_commands import CommandReader
+from coterie.actions.runner.steps.step_use import StepEffects
 from coterie_protocols.scheduling.step_records import Annotation
 
 GCC: dict[str, object] = {

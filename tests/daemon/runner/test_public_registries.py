@@ -5,7 +5,7 @@ import socket
 import pytest
 import trio
 
-from coterie.runner.containers.images import has_public_registry
+from coterie.actions.runner.images.images import has_public_registry
 
 ADDRESSES = {
     "public.test": ["1.2.3.4", "2600::1"],

@@ -58,7 +58,7 @@ def front(tmp_path: Path) -> Iterator[Front]:
 async def test_a_pull_is_repeated_after_a_server_error(
     tmp_path: Path, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.runner.containers.pulls.RETRY_DELAYS_S", (0, 0))
+    monkeypatch.setattr("coterie.actions.runner.images.pulls.RETRY_DELAYS_S", (0, 0))
     harness, steps = make_harness(tmp_path / "runner"), f"- {{uses: 'docker://{front.image}', with: {{args: env}}}}"
     front.faults = [500] * 5
     assert "Check its registry" in (await run(harness, steps)).reason
@@ -71,8 +71,8 @@ async def test_a_stalled_update_uses_the_stored_image_and_leaves_no_files(
 ) -> None:
     harness, steps = make_harness(tmp_path / "runner"), f"- {{uses: 'docker://{front.image}', with: {{args: env}}}}"
     assert (await run(harness, steps)).status == "success", harness.log.text
-    monkeypatch.setattr("coterie.runner.containers.images.TAG_AGE_MS_MAX", 0)
-    monkeypatch.setattr("coterie.runner.containers.images.REFRESH_S_MAX", 2)
+    monkeypatch.setattr("coterie.actions.runner.images.images.TAG_AGE_MS_MAX", 0)
+    monkeypatch.setattr("coterie.actions.runner.images.images.REFRESH_S_MAX", 2)
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     front.faults = [STALL]
     assert (await run(harness, steps)).status == "success", harness.log.text
@@ -110,7 +110,7 @@ async def test_a_cancelled_pull_finishes_its_layer(tmp_path: Path, monkeypatch: 
     def has_layer(text: str) -> bool:
         return any(text in file.read_text() for file in tmp_path.glob("images/*/storage/*-layers/layers.json"))
 
-    monkeypatch.setattr("coterie.runner.containers.image_stores.ImageStore.repair", AsyncMock())
+    monkeypatch.setattr("coterie.actions.runner.images.image_stores.ImageStore.repair", AsyncMock())
     layer = b"".join(tarfile.TarInfo(f"file{number}").tobuf() for number in range(3000)) + bytes(1024)
     with serve_registry(tmp_path / "registry") as registry:
         steps = f"- uses: docker://{registry.push('app', layer=layer)}"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers.engine import Engine
-from coterie.sandbox.isolation.isolation import Level
+from coterie.actions.runner.containers.engine import Engine
+from coterie.actions.sandbox.isolation.isolation import Level
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from daemon.runner.test_containers import TIMEOUT_S, make_harness

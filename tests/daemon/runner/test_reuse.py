@@ -13,16 +13,16 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.built_in.action import ActionCall
-from coterie.runner.containers.engine import EngineFailed
-from coterie.runner.containers.image_stores import StoredImage, open_job_stores
-from coterie.runner.containers.images import predict_image_id
-from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job_trace import JobTrace
-from coterie.runner.reuse.job_inputs import find_gated_job, find_job_obstacle, find_readers
-from coterie.runner.runs.workflow_instance import RunValues
-from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.built_in.action import ActionCall
+from coterie.actions.runner.containers.engine import EngineFailed
+from coterie.actions.runner.images.image_stores import StoredImage, open_job_stores
+from coterie.actions.runner.images.images import predict_image_id
+from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.jobs.job_trace import JobTrace
+from coterie.actions.runner.reuse.job_inputs import find_gated_job, find_job_obstacle, find_readers
+from coterie.actions.runner.runs.workflow_instance import RunValues
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import fit_to_limits
@@ -165,11 +165,11 @@ def test_checkouts(inputs: dict[str, str], step: str, is_blocked: bool, paths: s
 async def test_only_a_job_that_may_deepen_a_merge_sees_its_parents(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, script: str, note: str
 ) -> None:
-    module = "coterie.runner.built_in.checkout"
+    module = "coterie.actions.runner.built_in.checkout"
     helper = AsyncMock(side_effect=lambda *arguments: {"has_extra_history": arguments[-1]["deepens"]})
     monkeypatch.setattr(f"{module}._run_checkout", helper)
     monkeypatch.setattr(f"{module}._copy_source", AsyncMock())
-    monkeypatch.setattr("coterie.runner.actions.built_in_call.ActionCall", _call_with_source)
+    monkeypatch.setattr("coterie.actions.runner.actions.built_in_call.ActionCall", _call_with_source)
     await machine.provide(inputs := build(f"- uses: actions/checkout@v4\n- run: '{script}'"))
     assert (await machine.explain(inputs.merged())).endswith(note)
 
@@ -195,7 +195,7 @@ HEAD: Final = "github.event.pull_request.head.sha"
 async def test_a_checkout_of_a_commit_with_the_same_tree(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, ref: str, rest: str, merge: str, behind: str
 ) -> None:
-    monkeypatch.setattr("coterie.runner.actions.action_step.run_built_in", check_out := AsyncMock())
+    monkeypatch.setattr("coterie.actions.runner.actions.action_step.run_built_in", check_out := AsyncMock())
     plain = build(f'- uses: actions/checkout@v4\n  with: {{ref: "${{{{ {ref} }}}}"}}\n{rest}')
     current, outdated = (replace(plain, payload={"pull_request": {"head": {"sha": sha}}}) for sha in "cd")
     await machine.provide(current.with_git(equivalent_head="c"))
@@ -332,7 +332,7 @@ async def test_a_job_that_failed_to_save_a_cache_runs_again(machine: Machine, mo
     def fail(self, path):
         raise UserError("the quota is used up")
 
-    monkeypatch.setattr("coterie.peer.artifact_store.BlobArtifactStore.put_file", fail)
+    monkeypatch.setattr("coterie.node.peer.artifact_store.BlobArtifactStore.put_file", fail)
     assert not (await machine.provide(inputs := build(f"{SAVE_CACHE}\n- run: echo 1 > deps"))).caches
     assert "failed to save a cache" in await machine.explain(inputs.merged())
 

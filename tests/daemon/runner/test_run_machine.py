@@ -6,10 +6,10 @@ from textwrap import dedent, indent
 
 import pytest
 
-from coterie.runner.jobs.job_outcome import JobOutcome
-from coterie.runner.runs.reservation import Reservation
-from coterie.runner.runs.run_machine import RunMachine
-from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
+from coterie.actions.runner.jobs.job_outcome import JobOutcome
+from coterie.actions.runner.runs.reservation import Reservation
+from coterie.actions.runner.runs.run_machine import RunMachine
+from coterie.actions.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Call, Concurrency, PlannedJob, Submission

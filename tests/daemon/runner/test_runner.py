@@ -9,10 +9,10 @@ import psutil
 import pytest
 import trio
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.runner.output.logs import FileLogs
-from coterie.sandbox.isolation.job_processes import Grace
-from coterie.source.tree import pack_source
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.output.logs import FileLogs
+from coterie.actions.sandbox.isolation.job_processes import Grace
+from coterie.actions.source.tree import pack_source
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import ConcurrencyGroup
 from coterie_protocols.effects import NeedResult

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers import layer_extraction, saved_layers
-from coterie.runner.containers.layer_extraction import JobStorage, list_provided
-from coterie.runner.containers.saved_layers import AGE_MS_MAX, SavedLayers
+from coterie.actions.runner.images import layer_extraction, saved_layers
+from coterie.actions.runner.images.layer_extraction import JobStorage, list_provided
+from coterie.actions.runner.images.saved_layers import AGE_MS_MAX, SavedLayers
 from coterie.system.wall_clock import unix_ms
 from support.image_registry import serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, make_harness, run, set_git_metadata

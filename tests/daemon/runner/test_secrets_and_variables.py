@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.runner_settings import SEARCH_PATH, filter_environment
+from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH, filter_environment
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import SigningKey

@@ -1,4 +1,4 @@
-"""Tests the `coterie/runner` action, which runs a forge's self-hosted runner in the job sandbox."""
+"""Tests the `coterie/actions/runner` action, which runs a forge's self-hosted runner in the job sandbox."""
 
 import base64
 import json
@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.runner.actions.action_sources import ActionSources
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set import FakeScaleSet
 from support.fake_forge.scale_set_server import serve_fake_scale_set
@@ -29,7 +29,7 @@ def make_harness(tmp_path: Path, program: Path | None) -> RunnerHarness:
 
 
 def make_steps(secret: str, kind: str = "github") -> str:
-    return f"- uses: coterie/runner@v1\n  with: {{kind: {kind}, secret: '{secret}'}}\n"
+    return f"- uses: coterie/actions/runner@v1\n  with: {{kind: {kind}, secret: '{secret}'}}\n"
 
 
 def register_runner(scale_set: FakeScaleSet, name: str) -> str:

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from coterie.runner.caches import KEYS_MAX
-from coterie.runner.service import reachable_address
-from coterie.runner.service.cache_pack import Pack
-from coterie.runner.service.cache_service import CacheService
-from coterie.runner.service.http import HttpRequest, ToolkitHttpError
-from coterie.runner.service.storage import LIST_BYTES_MAX, STORAGE_PREFIX, Storage
+from coterie.actions.runner.caches import KEYS_MAX
+from coterie.actions.runner.service import reachable_address
+from coterie.actions.runner.service.cache_pack import Pack
+from coterie.actions.runner.service.cache_service import CacheService
+from coterie.actions.runner.service.http import HttpRequest, ToolkitHttpError
+from coterie.actions.runner.service.storage import LIST_BYTES_MAX, STORAGE_PREFIX, Storage
 from support.node_packages import install_node_packages, install_python_program
 from support.runner_harness import RunnerHarness
 

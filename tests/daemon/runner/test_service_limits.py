@@ -8,11 +8,11 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from coterie.runner.service import storage as storage_module
-from coterie.runner.service.cache_pack import Pack, read_pack_untrusted
-from coterie.runner.service.cache_service import CacheService
-from coterie.runner.service.http import FilePart, HttpRequest, ToolkitHttpError
-from coterie.runner.service.storage import STORAGE_PREFIX, ServedDownload, Storage
+from coterie.actions.runner.service import storage as storage_module
+from coterie.actions.runner.service.cache_pack import Pack, read_pack_untrusted
+from coterie.actions.runner.service.cache_service import CacheService
+from coterie.actions.runner.service.http import FilePart, HttpRequest, ToolkitHttpError
+from coterie.actions.runner.service.storage import STORAGE_PREFIX, ServedDownload, Storage
 from coterie_protocols.errors import BadMessage
 from support.runner_harness import RunnerHarness
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.job_helpers import tool_setup
-from coterie.runner.job_helpers.programs import run_checked
-from coterie.runner.job_helpers.tools.go import Go
-from coterie.runner.job_helpers.tools.java import Java
-from coterie.runner.job_helpers.tools.node import Node, has_entered_lts
-from coterie.runner.job_helpers.version_files import (
+from coterie.actions.runner.job_helpers import tool_setup
+from coterie.actions.runner.job_helpers.programs import run_checked
+from coterie.actions.runner.job_helpers.tools.go import Go
+from coterie.actions.runner.job_helpers.tools.java import Java
+from coterie.actions.runner.job_helpers.tools.node import Node, has_entered_lts
+from coterie.actions.runner.job_helpers.version_files import (
     parse_java_version,
     parse_node_version,
     parse_tool_version,

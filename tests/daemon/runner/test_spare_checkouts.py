@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.files.exchange import ExchangeDirectory
-from coterie.runner.job_helpers.git_program import Git
-from coterie.runner.job_helpers.pack_index import derive_index
-from coterie.source.extraction import unpack_pack
-from coterie.source.tree import pack_for_run
+from coterie.actions.runner.files.exchange import ExchangeDirectory
+from coterie.actions.runner.job_helpers.git_program import Git
+from coterie.actions.runner.job_helpers.pack_index import derive_index
+from coterie.actions.source.extraction import unpack_pack
+from coterie.actions.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 from support.checkout_harness import run_git
 from support.container_engine import IMAGE, require_container_engine

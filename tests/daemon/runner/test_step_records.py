@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from coterie.runner.output.step_records import SUMMARIES_CHARS_MAX, StepRecords, StepResult
+from coterie.actions.runner.output.step_records import SUMMARIES_CHARS_MAX, StepRecords, StepResult
 from coterie_protocols.scheduling.step_records import SUMMARY_CHARS_MAX, Annotation, StepRecord, decode_steps_untrusted
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
@@ -120,7 +120,7 @@ async def test_failed_step_starts_before_its_heading(
         return ""
 
     monkeypatch.setattr("support.runner_harness.get_wall_ms", lambda: now_ms)
-    monkeypatch.setattr("coterie.runner.steps.step_run.summarize_failure", summarize_slowly)
+    monkeypatch.setattr("coterie.actions.runner.steps.step_run.summarize_failure", summarize_slowly)
     harness = RunnerHarness(tmp_path)
     result = await harness.run(harness.make_task(make_single_job_workflow(step)))
     (job,) = decode_steps_untrusted(harness.blobs.get_path(result.steps).read_bytes())

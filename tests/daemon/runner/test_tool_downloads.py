@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.job_helpers import tool_setup
-from coterie.runner.job_helpers.tools.node import Node
-from coterie.runner.jobs.package_mirrors import read_package_mirrors
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.job_helpers import tool_setup
+from coterie.actions.runner.job_helpers.tools.node import Node
+from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 from support.runner_harness import SHORT_GRACE, RunnerHarness

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from conformance.shared_data import CONFORMANCE_DIR, needs_shared_data
-from coterie.runner.output.masks import Masker
-from coterie.runner.output.problem_matchers import ProblemMatchers
-from coterie.runner.output.step_records import StepOutput
-from coterie.runner.output.workflow_commands import CommandReader, WorkflowCommand, parse_command
-from coterie.runner.steps.step_use import StepEffects
+from coterie.actions.runner.output.masks import Masker
+from coterie.actions.runner.output.problem_matchers import ProblemMatchers
+from coterie.actions.runner.output.step_records import StepOutput
+from coterie.actions.runner.output.workflow_commands import CommandReader, WorkflowCommand, parse_command
+from coterie.actions.runner.steps.step_use import StepEffects
 from coterie_protocols.scheduling.step_records import Annotation
 
 CONFORMANCE = CONFORMANCE_DIR / "runner_commands.json"

@@ -9,10 +9,10 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.sandbox.processes.client import CannotStart, Command, Exit, SupervisorClient, SupervisorLost
-from coterie.sandbox.processes.connection import SupervisorSocket
-from coterie.sandbox.processes.process_table import UNKNOWN
-from coterie.sandbox.processes.supervisor import ALL
+from coterie.actions.sandbox.processes.client import CannotStart, Command, Exit, SupervisorClient, SupervisorLost
+from coterie.actions.sandbox.processes.connection import SupervisorSocket
+from coterie.actions.sandbox.processes.process_table import UNKNOWN
+from coterie.actions.sandbox.processes.supervisor import ALL
 
 
 class FakeSupervisor:

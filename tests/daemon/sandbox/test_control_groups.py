@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.control_groups import CONTROLLERS, ControlGroups, find_control_groups
-from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.control_groups import CONTROLLERS, ControlGroups, find_control_groups
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 LIMITS = ResourceLimits(cpus=1.5, memory=2**30, processes=50)

@@ -6,8 +6,8 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.runner.containers.gpu_options import build_gpu_options
-from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess, GpuPool
+from coterie.actions.runner.containers.gpu_options import build_gpu_options
+from coterie.actions.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess, GpuPool
 from coterie.system.gpus import detect_gpus
 from coterie_protocols.resources import GIB, Gpu
 

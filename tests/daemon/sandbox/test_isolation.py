@@ -14,15 +14,15 @@ from uuid import uuid4
 
 import pytest
 
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.control_groups import ControlGroup, ControlGroups
+from coterie.actions.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement
+from coterie.actions.sandbox.isolation.strict import build_strict_confinement
+from coterie.actions.sandbox.processes.landlock import apply_landlock, can_scope_abstract_sockets
+from coterie.actions.sandbox.processes.namespaces import enter_sandbox
+from coterie.actions.sandbox.processes.system_calls import LIBC
 from coterie.client.calls.client import Client
 from coterie.features.dashboard.dashboard import Dashboard
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
-from coterie.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement
-from coterie.sandbox.isolation.strict import build_strict_confinement
-from coterie.sandbox.processes.landlock import apply_landlock, can_scope_abstract_sockets
-from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.system_calls import LIBC
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
@@ -83,8 +83,8 @@ async def test_keys_of_other_local_coteries_are_unreadable(
     system, home = public_dir / "var" / "coterie", public_dir / "homes" / "other"
     users = public_dir / "passwd"
     users.write_text(f"broken line\nother:x:1234:1234::{home}:/bin/sh\n")
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation.SYSTEM_DATA_DIR", system)
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation._PASSWD_FILE", users)
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation.SYSTEM_DATA_DIR", system)
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation._PASSWD_FILE", users)
     (own := tmp_path / "own").mkdir()
     harness = make_harness(own, level, shown=(public_dir,))
     async with harness.jobs.prepare():
@@ -128,7 +128,7 @@ async def test_system_changes_by_root_are_private_to_the_job(tmp_path: Path) -> 
 
 async def test_sandbox_works_without_overlay_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        "coterie.sandbox.isolation.isolation._SYSTEM_DIRS", ("/proc",)
+        "coterie.actions.sandbox.isolation.isolation._SYSTEM_DIRS", ("/proc",)
     )  # /proc cannot be the base of an overlay.
     harness = make_harness(tmp_path, "bwrap")
     await run_script(harness, "if touch /usr/x; then exit 1; fi")
@@ -319,7 +319,7 @@ async def test_unusable_level_is_rejected_by_name(tmp_path: Path) -> None:
 
 
 async def test_auto_falls_back_and_logs_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
     harness = make_harness(tmp_path, "auto")
     await run_script(harness, "true")
     assert any(line.startswith("Isolation: landlock; bwrap is not available: ") for line in harness.log.lines)
@@ -328,7 +328,7 @@ async def test_auto_falls_back_and_logs_the_reason(tmp_path: Path, monkeypatch: 
 @pytest.fixture
 def no_sandbox(monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate a machine on which neither namespaces nor Landlock work."""
-    monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/false",))
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/false",))
 
 
 @pytest.mark.usefixtures("no_sandbox")
@@ -347,7 +347,7 @@ async def test_explicit_host_level_logs_no_warning(tmp_path: Path) -> None:
 async def test_walled_selects_the_strongest_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     await run_script(best := make_harness(tmp_path, "walled"), "true")
     assert "Isolation: bwrap" in best.log.lines
-    monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
     await run_script(next_best := make_harness(tmp_path, "walled"), "true")
     assert any(line.startswith("Isolation: landlock; bwrap is not available: ") for line in next_best.log.lines)
 

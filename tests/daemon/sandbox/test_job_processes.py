@@ -13,8 +13,8 @@ import psutil
 import pytest
 import trio
 
-from coterie.sandbox.isolation.isolation import Confinement, NotConfined
-from coterie.sandbox.isolation.job_processes import (
+from coterie.actions.sandbox.isolation.isolation import Confinement, NotConfined
+from coterie.actions.sandbox.isolation.job_processes import (
     CannotStart,
     Exit,
     Grace,
@@ -23,9 +23,9 @@ from coterie.sandbox.isolation.job_processes import (
     SupervisorLost,
     job_processes,
 )
-from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.kill_switch import KillSwitch
-from coterie.sandbox.processes.tracking import kill_orphans
+from coterie.actions.sandbox.isolation.supervisors import Supervisors
+from coterie.actions.sandbox.kill_switch import KillSwitch
+from coterie.actions.sandbox.processes.tracking import kill_orphans
 from support.runner_harness import SHORT_GRACE, MemoryLog, is_alive, wait_for_exit, wait_for_number
 
 PATH = os.environ["PATH"]
@@ -218,8 +218,8 @@ DAEMON = textwrap.dedent(
     """
     import os, sys, trio
     from pathlib import Path
-    from coterie.sandbox.isolation.job_processes import Grace, JobCommand, job_processes
-    from coterie.sandbox.isolation.supervisors import Supervisors
+    from coterie.actions.sandbox.isolation.job_processes import Grace, JobCommand, job_processes
+    from coterie.actions.sandbox.isolation.supervisors import Supervisors
 
     async def main():
         directory = Path(sys.argv[1])

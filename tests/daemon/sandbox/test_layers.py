@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 
@@ -55,7 +55,7 @@ def test_root_changes_only_its_own_copy_of_a_device(tmp_path: Path) -> None:
     """The device is in a file system of the test's own mount namespace."""
     sandbox = f"""
 import os
-from coterie.sandbox.processes.namespaces import enter_sandbox
+from coterie.actions.sandbox.processes.namespaces import enter_sandbox
 own, layers = "{tmp_path}/own", "{tmp_path}/layers"
 paths = (), (), ("/dev/it",), ()
 enter_sandbox(own, own + "/tmp", [], [], network=False, read_paths=lambda: paths, layers_dir=layers)

@@ -12,12 +12,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
-from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
-from coterie.sandbox.processes import limits as enforcement
-from coterie.sandbox.processes.process_calls import open_memfd
-from coterie.sandbox.processes.shared_memory import (
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.control_groups import ControlGroup, ControlGroups
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.actions.sandbox.processes import limits as enforcement
+from coterie.actions.sandbox.processes.process_calls import open_memfd
+from coterie.actions.sandbox.processes.shared_memory import (
     HostMemoryTracker,
     SharedMemory,
     get_shm_identity,
@@ -257,7 +257,7 @@ async def test_host_shared_memory_is_never_removed(tmp_path: Path) -> None:
     script = f"""{PYTHON} - <<'END'
     import os, sys
     sys.path[:] = {sys.path}
-    from coterie.sandbox.processes.shared_memory import SharedMemory, get_shm_identity
+    from coterie.actions.sandbox.processes.shared_memory import SharedMemory, get_shm_identity
     {SEGMENT}
     os.mkdir("/dev/shm/folder")
     open("/dev/shm/folder/file", "w").close()
@@ -345,8 +345,8 @@ async def test_timeout_kills_a_stopped_step(tmp_path: Path, level: str) -> None:
 async def test_timeout_kills_a_step_that_stopped_its_supervisor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.sandbox.processes.client.KILL_REPLY_S_MAX", 0.3)
-    monkeypatch.setattr("coterie.sandbox.isolation.supervisors.EXIT_S_MAX", 0.3)
+    monkeypatch.setattr("coterie.actions.sandbox.processes.client.KILL_REPLY_S_MAX", 0.3)
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.supervisors.EXIT_S_MAX", 0.3)
     script = f"echo $$ >{tmp_path}/pid; kill -STOP $PPID; while :; do sleep 1; done"
     harness = make_harness(tmp_path, "host")
     result = await harness.run_steps(f"- run: {script}\n  timeout-minutes: 0.01")

@@ -13,18 +13,18 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import (
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import (
     Isolation,
     IsolationFailed,
     IsolationSettings,
     ResourceLimits,
     build_confinement,
 )
-from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobCommand, job_processes
-from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.private_network import build_resolv_conf
-from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.actions.sandbox.isolation.job_processes import CannotStart, Grace, JobCommand, job_processes
+from coterie.actions.sandbox.isolation.supervisors import Supervisors
+from coterie.actions.sandbox.network.private_network import build_resolv_conf
+from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from namespaces.lab import Lab, require_lab
 from support.greeting_server import GREETING, enter_network, serve_greeting
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
@@ -255,9 +255,9 @@ mkdir $PWD/below
 mount -t tmpfs inner $PWD/below
 $PYTHON - <<'END'
 import shutil
-from coterie.sandbox.processes.private_network import PrivateNetwork
-from coterie.sandbox.processes.system_calls import unshare
-from coterie.sandbox.processes.system_calls import CLONE_NEWNET
+from coterie.actions.sandbox.network.private_network import PrivateNetwork
+from coterie.actions.sandbox.processes.system_calls import unshare
+from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNET
 network = PrivateNetwork(shutil.which("slirp4netns"), [], [])
 unshare(CLONE_NEWNET)
 network.connect()
@@ -279,8 +279,8 @@ def test_network_helper_preserves_host_mounts(tmp_path: Path) -> None:
 
 UNPRIVILEGED_SCRIPT = """
 import os, socket, sys
-from coterie.sandbox.processes.private_network import PrivateNetwork
-from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
+from coterie.actions.sandbox.network.private_network import PrivateNetwork
+from coterie.actions.sandbox.processes.namespaces import enter_network, enter_sandbox
 program, directory = sys.argv[1:]
 enter_network(network := PrivateNetwork(program, [], [directory]))
 network.activate()
@@ -330,7 +330,7 @@ def test_network_helper_cannot_read_hidden_files(tmp_path: Path) -> None:
 async def test_missing_network_helper_never_falls_back_to_the_host_network(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: str
 ) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
     with pytest.raises(IsolationFailed) as raised:
         async with make_harness(tmp_path, level).jobs.prepare():
             raise AssertionError("expected IsolationFailed")
@@ -338,7 +338,7 @@ async def test_missing_network_helper_never_falls_back_to_the_host_network(
 
 
 async def test_walled_declines_jobs_without_the_network_helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
     async with make_harness(tmp_path, "walled").jobs.prepare() as isolation:
         assert not isolation.accepts_jobs
         assert "`job_network: own` requires slirp4netns, which is not installed" in isolation.problem
@@ -365,7 +365,7 @@ async def test_the_address_of_dockers_bridge_is_the_jobs_unless_it_is_the_machin
 
 DEVICE_SCRIPT = """
 import os, sys
-from coterie.sandbox.processes.namespaces import enter_sandbox
+from coterie.actions.sandbox.processes.namespaces import enter_sandbox
 enter_sandbox(sys.argv[1] + "/own", sys.argv[1] + "/own/tmp", [], [], network=False, layers_dir=sys.argv[1] + "/layers")
 print(open("/dev/zero", "rb").read(1), bool(os.statvfs("/dev/zero").f_flag & os.ST_RDONLY), flush=True)
 """

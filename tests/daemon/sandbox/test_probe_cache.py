@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.sandbox.isolation import probe, probe_cache
-from coterie.sandbox.isolation.isolation import Confinement, Isolation, IsolationSettings
-from coterie.sandbox.isolation.probe import find_isolation
-from coterie.sandbox.isolation.probe_cache import ProbeCache
-from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.actions.sandbox.isolation import probe, probe_cache
+from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation, IsolationSettings
+from coterie.actions.sandbox.isolation.probe import find_isolation
+from coterie.actions.sandbox.isolation.probe_cache import ProbeCache
+from coterie.actions.sandbox.isolation.supervisors import Supervisors
 
 BEST = Confinement(level="bwrap")
 

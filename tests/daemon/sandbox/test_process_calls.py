@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.sandbox.processes.process_calls import open_memfd, open_pidfd, spawn_session
+from coterie.actions.sandbox.processes.process_calls import open_memfd, open_pidfd, spawn_session
 
 
 @pytest.fixture(autouse=True, params=["this Python", "conda"])

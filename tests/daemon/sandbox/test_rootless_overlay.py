@@ -9,11 +9,11 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from coterie.sandbox.isolation import rootless_overlay
-from coterie.sandbox.isolation.rootless_overlay import update_skeleton
-from coterie.sandbox.processes import namespaces
-from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.system_calls import CLONE_NEWNS, LIBC, MS_PRIVATE, MS_REC, mount, unshare
+from coterie.actions.sandbox.isolation import rootless_overlay
+from coterie.actions.sandbox.isolation.rootless_overlay import update_skeleton
+from coterie.actions.sandbox.processes import namespaces
+from coterie.actions.sandbox.processes.namespaces import enter_sandbox
+from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNS, LIBC, MS_PRIVATE, MS_REC, mount, unshare
 
 NOBODY = 65534
 PR_SET_DUMPABLE = 4

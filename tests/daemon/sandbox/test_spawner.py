@@ -13,9 +13,9 @@ import anyio
 import psutil
 import pytest
 
+from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
+from coterie.actions.sandbox.spawner import CannotStart, Exit, HeadAndTail, SpawnedCommand, SupervisorLost
 from coterie.engine.settings import EngineSettings
-from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
-from coterie.sandbox.spawner import CannotStart, Exit, HeadAndTail, SpawnedCommand, SupervisorLost
 from support.engine_processes import (
     PATH,
     SETTINGS,
@@ -295,9 +295,9 @@ def test_buffered_output_is_delivered_after_the_wait_has_expired(
     background: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a busy machine, the wait can expire while the pipe still holds the command's last lines."""
-    monkeypatch.setattr("coterie.sandbox.spawner.process.DRAIN_S", 0)
-    monkeypatch.setattr("coterie.sandbox.spawner.process.KILLED_DRAIN_S", 0)
-    monkeypatch.setattr("coterie.sandbox.spawner.process.READ_BYTES", 16)
+    monkeypatch.setattr("coterie.actions.sandbox.spawner.process.DRAIN_S", 0)
+    monkeypatch.setattr("coterie.actions.sandbox.spawner.process.KILLED_DRAIN_S", 0)
+    monkeypatch.setattr("coterie.actions.sandbox.spawner.process.READ_BYTES", 16)
 
     async def main() -> None:
         output = CapturedOutput()
@@ -394,7 +394,7 @@ ENGINE = textwrap.dedent(
     import anyio, sys
     from pathlib import Path
     from coterie.engine.settings import EngineSettings
-    from coterie.sandbox.spawner import SpawnedCommand, Spawner
+    from coterie.actions.sandbox.spawner import SpawnedCommand, Spawner
 
     async def main():
         directory = Path(sys.argv[1])
@@ -465,7 +465,7 @@ def test_processes_of_running_engines_are_not_killed(tmp_path: Path) -> None:
 
 
 def test_start_fails_if_the_spawner_is_not_running() -> None:
-    from coterie.sandbox.spawner import Spawner
+    from coterie.actions.sandbox.spawner import Spawner
 
     async def main() -> None:
         with pytest.raises(RuntimeError, match="is not running"):
@@ -536,7 +536,7 @@ def test_slow_supervisor_applies_backpressure(backend: str, tmp_path: Path) -> N
 
 
 def test_hung_supervisor_is_killed_with_its_processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.processes.tracking.SUPERVISORS_S_MAX", 0.1)
+    monkeypatch.setattr("coterie.actions.sandbox.processes.tracking.SUPERVISORS_S_MAX", 0.1)
     engine = start_engine(tmp_path, "trio", "echo $$ >pid; exec sleep 1000")
     pid = wait_for_number(tmp_path / "pid")
     supervisor = psutil.Process(pid).parent()
@@ -554,7 +554,7 @@ def test_hung_supervisor_is_killed_with_its_processes(tmp_path: Path, monkeypatc
 
 
 def test_premature_supervisor_exit_raises(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.processes.connection._BOOTSTRAP_CODE", "raise SystemExit(1)")
+    monkeypatch.setattr("coterie.actions.sandbox.processes.connection._BOOTSTRAP_CODE", "raise SystemExit(1)")
 
     async def main() -> None:
         with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="before it received any command")):

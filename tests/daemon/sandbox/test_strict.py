@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.actions.runner.jobs.package_mirrors import PackageMirrors
+from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH, RunnerSettings
+from coterie.actions.sandbox.isolation import token_files, toolchains
+from coterie.actions.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
+from coterie.actions.sandbox.isolation.strict import StrictSettings
+from coterie.actions.sandbox.processes import masking
 from coterie.app.runner_settings import build_strict_settings
-from coterie.runner.jobs.package_mirrors import PackageMirrors
-from coterie.runner.jobs.runner_settings import SEARCH_PATH, RunnerSettings
-from coterie.sandbox.isolation import token_files, toolchains
-from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
-from coterie.sandbox.isolation.strict import StrictSettings
-from coterie.sandbox.processes import masking
 from coterie.settings.settings import Settings
 from coterie_protocols.policy import DeniedByPolicy, Policy
 from coterie_protocols.stimuli import TaskResult
@@ -85,7 +85,7 @@ def site() -> Iterator[Site]:
 
 @pytest.fixture(autouse=True)
 def _no_system_mirrors(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.destinations._SYSTEM_MIRROR_FILES", ())
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.destinations._SYSTEM_MIRROR_FILES", ())
 
 
 def make_harness(directory: Path, **changes: object) -> RunnerHarness:
@@ -186,7 +186,7 @@ async def test_a_job_can_start_postgresql_without_the_machines_settings(site: Si
 SCRIPT = """
 import runpy, sys, trio
 from pathlib import Path
-from coterie.sandbox.isolation import destinations, rootless_overlay
+from coterie.actions.sandbox.isolation import destinations, rootless_overlay
 destinations._SYSTEM_MIRROR_FILES = ()
 rootless_overlay._DPKG_STATUS = Path("/nonexistent")  # copying the system directories takes a minute
 trio.run(runpy.run_path(sys.argv[1])[sys.argv[2]], Path(sys.argv[3]))
@@ -281,7 +281,7 @@ async def test_shown_directories_keep_their_tokens_and_data_private(
     monkeypatch.setattr(toolchains, "_TOOLCHAINS", moved)
     runtime = (*list_runtime_paths(), f"{tmp_path}/python")
     for module in ("strict", "token_files"):
-        monkeypatch.setattr(f"coterie.sandbox.isolation.{module}.list_runtime_paths", lambda: runtime)
+        monkeypatch.setattr(f"coterie.actions.sandbox.isolation.{module}.list_runtime_paths", lambda: runtime)
     path = ":".join((*(str((tmp_path / name).parent) for name in visible[:3]), SEARCH_PATH))
     strict = StrictSettings(hidden=(tmp_path / "opt/node/mirrors",))
     harness = make_harness(tmp_path / "runner", env={"PATH": path}, isolation=OFFLINE, strict=strict)
@@ -425,7 +425,7 @@ async def test_a_container_action_never_starts(site: Site, tmp_path: Path) -> No
 async def test_a_machine_without_the_firewall_declines_only_untrusted_jobs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.strict.FIREWALL_PROGRAM", "no-such-program")
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.strict.FIREWALL_PROGRAM", "no-such-program")
     harness = make_harness(tmp_path)
     with pytest.raises(DeniedByPolicy, match=r"apt install slirp4netns nftables.*`untrusted_isolation: standard`"):
         await run_fork(harness, "- run: echo ran")

@@ -9,11 +9,11 @@ from threading import Thread
 
 import pytest
 
-from coterie.runner.job_helpers import as_root
-from coterie.sandbox.processes import users
-from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.system_calls import LIBC
-from coterie.sandbox.processes.users import read_subordinate_ids, reclaim_ownership
+from coterie.actions.runner.job_helpers import as_root
+from coterie.actions.sandbox.processes import users
+from coterie.actions.sandbox.processes.namespaces import enter_sandbox
+from coterie.actions.sandbox.processes.system_calls import LIBC
+from coterie.actions.sandbox.processes.users import read_subordinate_ids, reclaim_ownership
 
 NOBODY, SYSTEM_PYTHON = 65534, "/usr/bin/python3"
 FIRST, COUNT = 1_000_000, 65_536

@@ -7,12 +7,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-from coterie.sandbox.isolation.control_groups import find_control_groups
-from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
-from coterie.sandbox.isolation.job_processes import Grace, JobCommand, job_processes
-from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.network_config import TUN_DEVICE
-from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.actions.sandbox.isolation.control_groups import find_control_groups
+from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
+from coterie.actions.sandbox.isolation.job_processes import Grace, JobCommand, job_processes
+from coterie.actions.sandbox.isolation.supervisors import Supervisors
+from coterie.actions.sandbox.network.network_config import TUN_DEVICE
+from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from support.real_daemon import until
 
 LIMITS = ResourceLimits(memory=2**30, processes=100)

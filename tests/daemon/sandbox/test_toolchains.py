@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.sandbox.isolation import isolation
-from coterie.sandbox.isolation.isolation import IsolationSettings, build_confinement
-from coterie.sandbox.isolation.toolchains import (
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation import isolation
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings, build_confinement
+from coterie.actions.sandbox.isolation.toolchains import (
     append_toolchain_bins,
     build_toolchain_variables,
     find_installation_root,

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from coterie.sandbox.processes import tracking
-from coterie.sandbox.processes.connection import start_interpreter
-from coterie.sandbox.processes.tracking import find_process_origin
+from coterie.actions.sandbox.processes import tracking
+from coterie.actions.sandbox.processes.connection import start_interpreter
+from coterie.actions.sandbox.processes.tracking import find_process_origin
 from support.real_daemon import until
 
 DAEMON, SHELL, CLIENT, SUPERVISOR = 10, 20, 30, 40

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.runner_settings import RunnerSettings
-from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.sandbox.untrusted_files import SMALL_TREE_BYTES, SMALL_TREE_ENTRIES, is_small_tree, remove_tree
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.sandbox.untrusted_files import SMALL_TREE_BYTES, SMALL_TREE_ENTRIES, is_small_tree, remove_tree
 from coterie.system.wall_clock import unix_ms
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 from support.tools import run_privileged

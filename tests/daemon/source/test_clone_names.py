@@ -4,17 +4,17 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.workflow.file import read_git_facts
-from coterie.forge.repositories.directories import derive_repository_name
-from coterie.forge.repositories.git import open_repository
-from coterie.runner.caches import get_cache_scopes
-from coterie.source.git.origin_paths import list_origin_paths
-from coterie.source.git.repository_names import (
+from coterie.actions.runner.caches import get_cache_scopes
+from coterie.actions.source.git.origin_paths import list_origin_paths
+from coterie.actions.source.git.repository_names import (
     build_repository_facts,
     choose_recorded_name,
     derive_full_name,
     find_repository_names,
 )
+from coterie.cli.workflow.file import read_git_facts
+from coterie.forge.repositories.directories import derive_repository_name
+from coterie.forge.repositories.git import open_repository
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.repository_scope import get_repository_scope

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.source.git.changes import NULL_SHA, build_push_payload, find_changed_paths, find_uncommitted_paths
+from coterie.actions.source.git.changes import NULL_SHA, build_push_payload, find_changed_paths, find_uncommitted_paths
 
 
 class Tree:

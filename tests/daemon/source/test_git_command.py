@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.source.git.git_command import GitFailed, git
+from coterie.actions.source.git.git_command import GitFailed, git
 
 
 @pytest.mark.parametrize("scheme", ["http", "git"])

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.cli.workflow.file import read_git_facts
-from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from support.git_repository import WorkTree
 

@@ -4,8 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from coterie.source.git import repository_names
-from coterie.source.git.repository_names import find_repository_names, list_repository_names, normalize_repository_name
+from coterie.actions.source.git import repository_names
+from coterie.actions.source.git.repository_names import (
+    find_repository_names,
+    list_repository_names,
+    normalize_repository_name,
+)
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 

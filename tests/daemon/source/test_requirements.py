@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.source.requirements import SourceRequirements, find_requirements, uses_actions
+from coterie.actions.source.requirements import SourceRequirements, find_requirements, uses_actions
 from coterie_protocols.workflow.secret_usage import may_read_token
 
 NOTHING, HISTORY = SourceRequirements(), SourceRequirements(full_history=True)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.source import tree
-from coterie.source.extraction import unpack_source
-from coterie.source.git.git_command import find_source_root
-from coterie.source.tree import pack_source
+from coterie.actions.source import tree
+from coterie.actions.source.extraction import unpack_source
+from coterie.actions.source.git.git_command import find_source_root
+from coterie.actions.source.tree import pack_source
 from coterie_protocols.errors import BadMessage, UserError
 
 

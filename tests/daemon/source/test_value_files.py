@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.source.tree import pack_for_run
 from coterie.cli.workflow.pause_options import require_ignored_value_files
 from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
-from coterie.source.tree import pack_for_run
 from coterie_protocols.errors import UserError
 
 

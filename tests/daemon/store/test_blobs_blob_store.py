@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.ports.blobs import BlobRemoval, StoredBlob
-from coterie.store.blobs import BlobStore
-from coterie.store.blobs.blob_database import BlobDatabase
-from coterie.store.errors import StoreFailed
+from coterie.node.ports.blobs import BlobRemoval, StoredBlob
+from coterie.node.store.blobs import BlobStore
+from coterie.node.store.blobs.blob_database import BlobDatabase
+from coterie.node.store.errors import StoreFailed
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
@@ -176,7 +176,7 @@ def test_plain_files_are_evicted_first_when_the_database_cannot_be_written(
 
 
 def test_removal_records_are_bounded(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.store.blobs.blob_store.REMOVALS_MAX", 2)
+    monkeypatch.setattr("coterie.node.store.blobs.blob_store.REMOVALS_MAX", 2)
     cids = [put(blobs, b"%d" % number) for number in range(4)]
     for number, cid in enumerate(cids):
         blobs.evict([find_blob(blobs, cid)], BlobRemoval(number, "to free disk space"))
@@ -214,7 +214,7 @@ def test_recovers_from_a_crash_during_compression(tmp_path: Path) -> None:
 
 
 def test_interrupted_compression_can_be_retried(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.store.blobs.compressed_blobs.BATCH_CHUNKS", 2)
+    monkeypatch.setattr("coterie.node.store.blobs.compressed_blobs.BATCH_CHUNKS", 2)
     cid, groups = put(blobs, LOG), list[int]()
 
     def checkpoint() -> None:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.store.blobs import BlobStore, FileBlobs
-from coterie.store.blobs.block_files import BLOCK_BYTES_MAX, BLOCKS_MAX, Block, BlockFiles, BlockIndex
+from coterie.node.store.blobs import BlobStore, FileBlobs
+from coterie.node.store.blobs.block_files import BLOCK_BYTES_MAX, BLOCKS_MAX, Block, BlockFiles, BlockIndex
 from coterie_protocols.encoding import Cid, blob_cid_from_digest, encode_link
 from coterie_protocols.formats.unixfs import LEAF_BYTES
 
@@ -116,7 +116,7 @@ def test_failed_index_falls_back_to_memory(tmp_path: Path) -> None:
 
 def test_full_index_is_reset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert BLOCKS_MAX > 10**6
-    monkeypatch.setattr("coterie.store.blobs.block_files.BLOCKS_MAX", 1)
+    monkeypatch.setattr("coterie.node.store.blobs.block_files.BLOCKS_MAX", 1)
     index = BlockIndex(tmp_path / "blocks.db")
     blocks = [Block(bytes([number]) * 32, blob_cid_from_digest(bytes(32)), leaf=number) for number in range(3)]
     index.add(blocks[:2])

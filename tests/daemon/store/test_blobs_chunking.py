@@ -7,7 +7,7 @@ import tarfile
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.store.blobs.chunking import CHUNK_BYTES_MIN, is_source_tree, split_into_chunks
+from coterie.node.store.blobs.chunking import CHUNK_BYTES_MIN, is_source_tree, split_into_chunks
 from coterie_protocols.formats.chunk_list import CHUNK_BYTES_MAX
 
 RNG = random.Random(7)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.store.blobs import FileBlobs
+from coterie.node.store.blobs import FileBlobs
 from coterie.system.disk import DiskFailed
 from coterie_protocols.encoding import Cid, blob_cid_from_digest, blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, UserError

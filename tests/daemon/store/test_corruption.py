@@ -12,8 +12,8 @@ import pytest
 
 from contracts.event_factory import get_cids, make_history
 from contracts.store_contract import read_stored_events
-from coterie.store.errors import StoreFailed, translate_store_errors
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.errors import StoreFailed, translate_store_errors
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.errors import UserError
 from support.tools import run_privileged

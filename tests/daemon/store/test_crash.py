@@ -15,7 +15,7 @@ from typing import NoReturn
 
 from contracts.event_factory import get_cids, make_genesis, make_history, make_next_event, make_signing_key
 from contracts.store_contract import read_stored_events
-from coterie.store.sqlite import SqliteStore
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
 

@@ -8,10 +8,10 @@ import pytest
 
 from contracts.event_factory import get_cids, make_history
 from contracts.store_contract import read_stored_events
-from coterie.ports.network import KnownAddress, KnownPeer
-from coterie.store.database import APPLICATION_ID, Migration, load_migrations, open_database
-from coterie.store.errors import StoreFailed
-from coterie.store.sqlite import SqliteStore
+from coterie.node.ports.network import KnownAddress, KnownPeer
+from coterie.node.store.database import APPLICATION_ID, Migration, load_migrations, open_database
+from coterie.node.store.errors import StoreFailed
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.identity import PeerId
 
@@ -139,6 +139,6 @@ def test_gap_in_migration_numbers_raises_value_error(tmp_path: Path, monkeypatch
     def package(_: str) -> Path:
         return tmp_path
 
-    monkeypatch.setattr("coterie.store.database.files", package)
+    monkeypatch.setattr("coterie.node.store.database.files", package)
     with pytest.raises(ValueError, match="not numbered consecutively"):
         load_migrations()

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from coterie.store.event_compression import COMPRESSED_MARKER, build_dictionary, compress_event, decompress_event
+from coterie.node.store.event_compression import COMPRESSED_MARKER, build_dictionary, compress_event, decompress_event
 
 DICTIONARY = build_dictionary("12D3KooW" + "A" * 44, bytes(32))
 EVENT = b"\xaaav\x01cops\x81\xa2bopfsubmitcrunx\x1a" + Random(1).randbytes(64) + DICTIONARY[-200:]

@@ -6,8 +6,8 @@ import pytest
 
 from contracts.event_factory import get_cids, make_history
 from contracts.store_contract import CONTRACT, read_stored_events
-from coterie.ports.events import Store
-from coterie.store.errors import StoreFailed
+from coterie.node.ports.events import Store
+from coterie.node.store.errors import StoreFailed
 from simulation.memory_store import MemoryStore
 
 

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 
 from contracts.event_factory import compute_frontier, get_cids, make_history, make_signing_key
 from contracts.store_contract import CONTRACT, converge, insert_ready, read_all_missing, read_stored_events
-from coterie.ports.events import Store
-from coterie.ports.network import KnownAddress, KnownPeer
-from coterie.store import sqlite, store_file
-from coterie.store.database import APPLICATION_ID, open_database
-from coterie.store.event_tables import HEADERS_MAX
-from coterie.store.sqlite import SqliteStore
+from coterie.node.ports.events import Store
+from coterie.node.ports.network import KnownAddress, KnownPeer
+from coterie.node.store import sqlite, store_file
+from coterie.node.store.database import APPLICATION_ID, open_database
+from coterie.node.store.event_tables import HEADERS_MAX
+from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event, Tip, shorten_frontier
 from coterie_protocols.encoding import get_event_digest
 from simulation.memory_store import MemoryStore

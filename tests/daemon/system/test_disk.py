@@ -14,13 +14,13 @@ import pytest
 
 from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, read_membership
 from coterie.app.init_and_join import init_coterie
+from coterie.app.local.store.directories import RUN_FILE
+from coterie.app.local.store.run_file import load_run
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.forge.repositories.watch_list import WatchList
-from coterie.local.store.directories import RUN_FILE
-from coterie.local.store.run_file import load_run
-from coterie.network.identity_file import load_identity
-from coterie.store.sqlite import SqliteStore
+from coterie.node.network.identity_file import load_identity
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.disk import DiskFailed, make_private_dir, record_version, write_file_durably
 from coterie_protocols.encoding import decode_value_untrusted, encode
 from coterie_protocols.errors import UserError

@@ -12,6 +12,7 @@ from unittest.mock import patch
 import httpx
 import trio
 
+from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.cluster.runs import submission
 from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import Submitter
@@ -28,9 +29,8 @@ from coterie.forge.repositories.git import GitRepository
 from coterie.forge.sync import added_list
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer
-from coterie.runner.actions.action_sources import ActionSources
+from coterie.node.peer.peer import Peer
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.effects import StartTask

@@ -10,7 +10,7 @@ import trio
 from coterie.cluster.workflow_modes import OTHERS
 from coterie.features.migration.handover import Handover
 from coterie.features.migration.state import fetch_state
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.checkers import require
 from simulation.delivery.forge import MAIN, URL

@@ -9,7 +9,7 @@ import trio
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.git.push_recorder import PushRecorder
 from coterie.features.relay.loops import LoopGuard
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.delivery.forge import MAIN
 from simulation.delivery.world import READY_S, World

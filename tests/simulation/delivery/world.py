@@ -11,7 +11,7 @@ import trio
 
 from coterie.forge.repositories.recorder import BACKLOG_S_MAX
 from coterie.forge.sync.added_poller import elect_leader
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.errors import UserError
 from simulation.checkers import CheckFailed, require, require_none
 from simulation.delivery.daemon import APPROVAL_TASK, POLL_INTERVAL_S, RepositoryDaemon, replace_edges

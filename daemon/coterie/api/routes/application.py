@@ -50,7 +50,7 @@ from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.retention.views import KeepBody, KeptRunView
+from coterie.cluster.retention.views import KeepBody, KeptRunView
 
 RUNS_MAX = 1000
 LOG_OFFSET_MAX = 2**40

@@ -30,7 +30,7 @@ from coterie.engine.planning.spec_document import spec_from_json
 from coterie.engine.service import views
 from coterie.engine.service.plans import validate
 from coterie.engine.service.service import ExecutionService, ExecutionSubmission
-from coterie.peer.fetch_server import closing
+from coterie.node.transfer.fetch_server import closing
 from coterie_protocols.errors import NotFound, UserError
 
 EXECUTIONS_PATH = "/v1/executions"

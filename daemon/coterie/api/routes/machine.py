@@ -10,8 +10,8 @@ from coterie.api.routes.network import NetworkReporter
 from coterie.api.routing import DASHBOARD, Routes
 from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
 from coterie.cluster.health_checks import ChecksView, HealthChecks
-from coterie.retention.disk import DiskService
-from coterie.retention.views import DiskView, FreeBody, FreedView
+from coterie.cluster.retention.disk import DiskService
+from coterie.cluster.retention.views import DiskView, FreeBody, FreedView
 
 JOBS_MAX: Final = 10_000
 

@@ -7,9 +7,9 @@ from typing import Literal, Protocol
 from coterie.api.routing import DASHBOARD, Routes
 from coterie.cluster.health_checks import list_other_members
 from coterie.cluster.interface import Daemon
-from coterie.network.bootstrap.search import BootstrapAttempt, Outcome
-from coterie.network.report import NetworkReport
-from coterie.network.verdict import Verdict, build_verdict
+from coterie.node.network.bootstrap.search import BootstrapAttempt, Outcome
+from coterie.node.network.report import NetworkReport
+from coterie.node.network.verdict import Verdict, build_verdict
 from coterie.system.wall_clock import format_rfc3339
 
 

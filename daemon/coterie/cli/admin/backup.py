@@ -26,8 +26,8 @@ def backup(as_json: bool, data_dir: Path | None, without_files: bool, archive: P
     The archive includes settings and secrets, so anyone who has it can impersonate this machine. The daemon can keep
     running during the backup.
     """
-    from coterie.admin.backup.contents import find_settings_path, require_user_daemon
-    from coterie.admin.backup.create import write_backup
+    from coterie.app.backup.contents import find_settings_path, require_user_daemon
+    from coterie.app.backup.create import write_backup
     from coterie.settings.settings import load_settings
     from coterie.settings.settings_file import SettingsFile, read_settings_file
     from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -58,8 +58,8 @@ def restore(as_json: bool, data_dir: Path | None, replace: bool, archive: Path) 
     Stop the daemon first. Settings are restored too, unless --data-dir is set. On its next start, the daemon fetches
     newer events from other members before it writes any.
     """
-    from coterie.admin.backup.contents import find_settings_path, resolve_restore_dir, restore_settings
-    from coterie.admin.backup.restore import read_manifest, restore_backup
+    from coterie.app.backup.contents import find_settings_path, resolve_restore_dir, restore_settings
+    from coterie.app.backup.restore import read_manifest, restore_backup
 
     directory = data_dir or resolve_restore_dir(read_manifest(archive))
     restored = restore_backup(archive, directory, replace)

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.admin.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
+from coterie.actions.sandbox.processes.process_calls import open_pidfd
+from coterie.app.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
 from coterie.cli.options import get_client
 from coterie.cli.render.output import print_message
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import StatusDocument
-from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie_protocols.errors import TryLater, UserError
 
 POLL_INTERVAL_S: Final = 0.1

@@ -41,7 +41,7 @@ IMPORT_TIMEOUT_S = 60.0
 LIBP2P_IMPORT_SCRIPT = """
 from coterie.app.name_servers import patch_dns_resolver
 patch_dns_resolver()
-import coterie.network, libp2p
+import coterie.node.network, libp2p
 """
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")

@@ -4,6 +4,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
+from coterie.actions.source.git.repository_names import find_repository_names
+from coterie.app.local.standalone_settings import LocalLabels
 from coterie.app.runner_settings import build_runner_settings
 from coterie.cli.admin.doctor_machine import Check
 from coterie.cli.cluster.secret_scopes import find_added_name, format_scope_options
@@ -15,9 +17,7 @@ from coterie.features.prediction.machine import Machine, get_search_path
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
-from coterie.local.standalone_settings import LocalLabels
 from coterie.settings.settings import Settings
-from coterie.source.git.repository_names import find_repository_names
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.resources import Resources, parse_resource_label

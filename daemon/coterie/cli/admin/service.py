@@ -15,7 +15,7 @@ from coterie.cli.render.output import colorize, print_fields, print_json, print_
 from coterie_protocols.errors import NotAllowed, UserError
 
 if TYPE_CHECKING:
-    from coterie.admin.install.paths import ServicePaths
+    from coterie.app.install.paths import ServicePaths
 
 EXIT_NOT_RUNNING = 69
 
@@ -50,9 +50,9 @@ def install(
     Creates a coterie unless this machine is already a member or --join is set. Run it again after an upgrade: it
     updates outdated files, and restarts the daemon if anything changed.
     """
-    from coterie.admin.install.install import InstallOptions
-    from coterie.admin.install.install import install as install_service
-    from coterie.admin.install.systemd import list_next_steps
+    from coterie.app.install.install import InstallOptions
+    from coterie.app.install.install import install as install_service
+    from coterie.app.install.systemd import list_next_steps
     from coterie.cli.cluster.init import read_token
     from coterie.settings.settings import load_settings
 
@@ -81,7 +81,7 @@ def install(
 @click.option("--purge", is_flag=True, help="Also permanently delete the key, history, files and settings.")
 def uninstall(as_json: bool, user: bool, purge: bool) -> None:
     """Stop the daemon and remove the service, keeping its data and settings."""
-    from coterie.admin.install.install import uninstall as uninstall_service
+    from coterie.app.install.install import uninstall as uninstall_service
 
     actions: list[str] = []
     uninstall_service(_get_service_paths(user), purge, _make_action_reporter(actions, as_json))
@@ -98,8 +98,8 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
 
     Exits with 69 if it is not running.
     """
-    from coterie.admin.install.paths import SYSTEM_SERVICE_PATHS, get_user_service_paths
-    from coterie.admin.install.systemd import describe_service
+    from coterie.app.install.paths import SYSTEM_SERVICE_PATHS, get_user_service_paths
+    from coterie.app.install.systemd import describe_service
 
     report = describe_service(get_user_service_paths() if user else SYSTEM_SERVICE_PATHS)
     if as_json:
@@ -111,7 +111,7 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
 
 def _get_service_paths(user: bool) -> "ServicePaths":
     """Return the installation paths. The system service requires root, and a per-user service forbids it."""
-    from coterie.admin.install.paths import SYSTEM_SERVICE_PATHS, get_user_service_paths
+    from coterie.app.install.paths import SYSTEM_SERVICE_PATHS, get_user_service_paths
 
     is_root = os.geteuid() == 0
     if user and is_root:

@@ -45,7 +45,7 @@ def testnet() -> None:
 @lease_option
 def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lease_s: float | None) -> None:
     """Start the daemons, form a coterie, and wait until they are in sync."""
-    from coterie.admin.testnet import lifecycle, state
+    from coterie.app.testnet import lifecycle, state
 
     started = lifecycle.start(
         directory or state.get_default_dir(), peers, _build_overrides(slots, lease_s), print_message
@@ -64,7 +64,7 @@ def status(context: click.Context, /, as_json: bool, directory: Path | None) -> 
 
     Exits with 1 if any of them is dead.
     """
-    from coterie.admin.testnet import lifecycle, state
+    from coterie.app.testnet import lifecycle, state
 
     document = lifecycle.describe(state.load_state(directory or state.get_default_dir()))
     _print_testnet(document, as_json)
@@ -76,7 +76,7 @@ def status(context: click.Context, /, as_json: bool, directory: Path | None) -> 
 @dir_option
 def down(as_json: bool, directory: Path | None) -> None:
     """Stop the testnet's daemons and delete its files."""
-    from coterie.admin.testnet import lifecycle, state
+    from coterie.app.testnet import lifecycle, state
 
     stopped, killed = lifecycle.stop(directory or state.get_default_dir())
     if as_json:
@@ -108,7 +108,7 @@ def run(context: click.Context, /, as_json: bool, file: Path | None, **options: 
 
     Uses the running testnet if there is one. Otherwise, starts a temporary one.
     """
-    from coterie.admin.testnet import lifecycle, state
+    from coterie.app.testnet import lifecycle, state
     from coterie.cli.workflow.file import read_git_facts, read_workflow
 
     directory: Path = options["directory"] or state.get_default_dir()

@@ -48,7 +48,7 @@ def _list_clone_names(repository: str) -> tuple[str, ...]:
     """Return the names of the directory `repository`, ending with its own, or none if it is not a directory."""
     if not repository.startswith("/") or not os.path.isdir(repository):
         return ()
-    from coterie.source.git.repository_names import find_repository_names
+    from coterie.actions.source.git.repository_names import find_repository_names
 
     return find_repository_names(Path(repository))
 

@@ -113,7 +113,7 @@ def set_secret(
         raise UserError(*SECRET_ARGUMENT_ERROR)
     scope = _select_scope(environment, dependabot), parse_repository_option(repository)
     if repository is not None:  # Reject an invalid repository before prompting for the value.
-        from coterie.source.git.repository_names import normalize_repository_name
+        from coterie.actions.source.git.repository_names import normalize_repository_name
 
         normalize_repository_name(scope[1])
     _set_value("secret", socket, as_json, scope, shared, name, _read_value(validate_name(name), file))
@@ -330,7 +330,7 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     """Print the stored secrets or variables, optionally only those of one repository."""
     document = get_client(socket).list_values(kind)
     if repository is not None:
-        from coterie.source.git.repository_names import normalize_repository_name
+        from coterie.actions.source.git.repository_names import normalize_repository_name
 
         repositories = {entry.get("repository") for entry in document["values"]} - {""}
         name = (
@@ -377,7 +377,9 @@ def load_workflow_variables(
     The names are empty unless a secret, variable or environment is bound to a repository. Also warn about secrets that
     the workflow reads but that are not set.
     """
-    from coterie.source.git.repository_names import find_repository_names  # Not needed by the commands in this module.
+    from coterie.actions.source.git.repository_names import (
+        find_repository_names,  # Not needed by the commands in this module.
+    )
     from coterie_protocols.workflow.secret_usage import find_secret_usage, list_unset_secrets
 
     secrets = client.list_values("secret")["values"]
@@ -398,7 +400,7 @@ def load_workflow_variables(
 
 def find_host_type(client: Client, directory: Path) -> str:
     """Return the kind of server that hosts the recorded repository of `directory`, or "" if it has none."""
-    from coterie.source.git.repository_names import find_repository_names
+    from coterie.actions.source.git.repository_names import find_repository_names
 
     names, recorded = set(find_repository_names(directory)), client.repositories()["repositories"]
     hosted = (entry for entry in recorded if entry.get("host_type") != "directory")

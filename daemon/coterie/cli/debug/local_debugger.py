@@ -9,23 +9,23 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from coterie.app.local.breakpoints import check_breakpoints
+from coterie.app.local.execute import RunExit, execute_local_run
+from coterie.app.local.preparation import PreparedRun
+from coterie.app.local.recorder import RunReporter
+from coterie.app.local.store.run_file import SavedJob, SavedRun
 from coterie.cli.debug.session import debug_interactively
 from coterie.cli.debug.terminal import require_terminal
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_error, print_message
 from coterie.client.debugging import DebugClient
 from coterie.formats.debug_protocol import LOG_PREFIX, Request, SessionEnded, touches_job
-from coterie.local.breakpoints import check_breakpoints
-from coterie.local.execute import RunExit, execute_local_run
-from coterie.local.preparation import PreparedRun
-from coterie.local.recorder import RunReporter
-from coterie.local.store.run_file import SavedJob, SavedRun
-from coterie.ports.debugger import PausedJob, PauseRules
+from coterie.node.ports.debugger import PausedJob, PauseRules
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Submission
 
 if TYPE_CHECKING:
-    from coterie.runner.output.step_records import StepResult
+    from coterie.actions.runner.output.step_records import StepResult
 
 PAUSE_S_MAX: Final = 24 * 3600.0
 DEFERRED_CHARS_MAX: Final = 16 * 1024 * 1024

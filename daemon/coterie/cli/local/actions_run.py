@@ -7,6 +7,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from coterie.actions.source.git.git_command import find_source_root
+from coterie.app.local.execute import execute_local_run
+from coterie.app.local.preparation import NotTriggered, PreparedRun, prepare_local_run
+from coterie.app.local.recorder import RunReporter
+from coterie.app.local.request import RunRequest
+from coterie.app.local.standalone_settings import load_platform_default
+from coterie.app.local.store.directories import (
+    create_run_dir,
+    find_local_run,
+    get_next_run_number,
+    get_runs_dir,
+    lock_run,
+    prune_in_background,
+    save_run_number,
+    write_run_metadata,
+)
+from coterie.app.local.store.run_file import SavedRun, load_run
 from coterie.cli.options import reject_options
 from coterie.cli.render.failed_steps import print_failures
 from coterie.cli.render.log_text import join_summaries, print_markdown
@@ -23,23 +40,6 @@ from coterie.cli.workflow.secret_options import (
 )
 from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
 from coterie.cli.workflow.typed_values import parse_pairs
-from coterie.local.execute import execute_local_run
-from coterie.local.preparation import NotTriggered, PreparedRun, prepare_local_run
-from coterie.local.recorder import RunReporter
-from coterie.local.request import RunRequest
-from coterie.local.standalone_settings import load_platform_default
-from coterie.local.store.directories import (
-    create_run_dir,
-    find_local_run,
-    get_next_run_number,
-    get_runs_dir,
-    lock_run,
-    prune_in_background,
-    save_run_number,
-    write_run_metadata,
-)
-from coterie.local.store.run_file import SavedRun, load_run
-from coterie.source.git.git_command import find_source_root
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem
@@ -257,7 +257,7 @@ def _summarize(submission: Submission) -> dict[str, str]:
 
 def _unpack_artifacts(run: SavedRun, directory: Path | None) -> None:
     if directory is not None:
-        from coterie.local.local_artifact_store import unpack_artifacts
+        from coterie.app.local.local_artifact_store import unpack_artifacts
 
         for name in unpack_artifacts(run, get_runs_dir().parent, directory):
             print_message(f"artifact: {directory / name}")

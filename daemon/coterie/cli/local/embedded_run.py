@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from coterie.app.local.store.directories import create_run_dir, find_local_run, prune_in_background
 from coterie.cli.local.embedded import EmbeddedRun, StartExecution
 from coterie.cli.render.execution_table import print_outputs
 from coterie.cli.render.formatting import shorten_run_id
@@ -19,7 +20,6 @@ from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.model import compute_plan_hash
 from coterie.engine.planning.spec_document import spec_from_json
 from coterie.formats.documents import AskDocument, ExecutionDocument
-from coterie.local.store.directories import create_run_dir, find_local_run, prune_in_background
 from coterie_protocols.errors import UserError
 
 Answers = Mapping[str, Mapping[str, str]]

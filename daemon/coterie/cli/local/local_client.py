@@ -8,6 +8,7 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from coterie.app.local.store.directories import JOURNAL_FILE, LocalRun, find_local_run, get_runs_dir, iter_local_runs
 from coterie.client.calls.client import Client
 from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import (
@@ -22,12 +23,11 @@ from coterie.formats.documents import (
     RunStepsDocument,
 )
 from coterie.formats.lines import resolve_log_offset
-from coterie.local.store.directories import JOURNAL_FILE, LocalRun, find_local_run, get_runs_dir, iter_local_runs
 from coterie_protocols.errors import NotFound, TryLater, UserError
 
 if TYPE_CHECKING:
+    from coterie.app.local.local_artifact_store import LocalArtifactStore
     from coterie.engine.service.queries import ExecutionQueries
-    from coterie.local.local_artifact_store import LocalArtifactStore
 
 CHUNK_BYTES: Final = 64 * 1024
 POLL_INTERVAL_S: Final = 0.5
@@ -46,7 +46,7 @@ class LocalClient(Client):
         return [self._summarize(run) for run in islice(iter_local_runs(), limit)]
 
     def _summarize(self, run: LocalRun) -> RunOrExecutionDocument:
-        from coterie.local.store.views import describe_run, describe_unreadable_run  # only if there are local runs
+        from coterie.app.local.store.views import describe_run, describe_unreadable_run  # only if there are local runs
 
         try:
             return describe_run(run) if run.is_actions_run() else self._summarize_execution(run)
@@ -65,13 +65,13 @@ class LocalClient(Client):
         return self._describe(find_local_run(prefix))
 
     def _describe(self, run: LocalRun) -> RunDocument:
-        from coterie.local.store.views import describe_run
+        from coterie.app.local.store.views import describe_run
 
         return describe_run(run)
 
     def run_steps(self, prefix: str, summaries: bool = False) -> RunStepsDocument:
         """Return the outcomes of the run's steps."""
-        from coterie.local.store.views import describe_steps
+        from coterie.app.local.store.views import describe_steps
 
         return describe_steps(find_local_run(prefix), summaries)
 
@@ -94,7 +94,7 @@ class LocalClient(Client):
 
     def log(self, run: str, job: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """Yield a job's output in chunks. With `follow`, continue until the job finishes."""
-        from coterie.local.store.run_file import load_run
+        from coterie.app.local.store.run_file import load_run
 
         local_run = find_local_run(run)
         path = load_run(local_run.directory).find_log(job, attempt)
@@ -209,7 +209,7 @@ def _read_chunks(path: Path, offset: int) -> Iterator[bytes]:
 
 
 def _open_artifact_store(prefix: str) -> "LocalArtifactStore":
-    from coterie.local.local_artifact_store import LocalArtifactStore
+    from coterie.app.local.local_artifact_store import LocalArtifactStore
 
     return LocalArtifactStore(find_local_run(prefix).directory, get_runs_dir().parent / "caches")
 

@@ -22,7 +22,7 @@ from coterie.formats.failure_summary import explain_step_failure
 from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
-    from coterie.local.store.views import LocalRunDocument, LocalSource
+    from coterie.app.local.store.views import LocalRunDocument, LocalSource
 
 TABLE_WIDTH_MIN: Final = 140
 """In a narrower terminal, each run takes two lines."""

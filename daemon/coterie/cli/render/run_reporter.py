@@ -11,6 +11,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from coterie.app.local.preparation import PreparedRun
+from coterie.app.local.request import RunRequest
+from coterie.app.local.store.run_file import SavedRun
 from coterie.cli.render.failed_steps import FAILURE_LINES, FailedStep
 from coterie.cli.render.formatting import format_count, format_duration
 from coterie.cli.render.log_text import END_GROUP, GROUP, format_log_line
@@ -24,15 +27,12 @@ from coterie.cli.render.output import (
     print_table,
     print_text,
 )
-from coterie.local.preparation import PreparedRun
-from coterie.local.request import RunRequest
-from coterie.local.store.run_file import SavedRun
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
-    from coterie.local.store.run_file import SavedJob
-    from coterie.runner.output.step_records import StepResult
+    from coterie.actions.runner.output.step_records import StepResult
+    from coterie.app.local.store.run_file import SavedJob
 
 JOB_COLORS: Final = ("cyan", "blue", "yellow", "green")
 TAIL_LINES: Final = 50
@@ -208,7 +208,7 @@ def _format_job_time(job: "SavedJob", attempt: int) -> str:
 
 def show_dry_run(prepared: PreparedRun, run: SavedRun | None, request: RunRequest, as_json: bool) -> None:
     """Print whether each job would run, and why."""
-    from coterie.local.dry_run import build_forecast_document, forecast_run
+    from coterie.app.local.dry_run import build_forecast_document, forecast_run
 
     run = run or SavedRun(Path(request.tree), "0", request)
     jobs, obstacles = forecast_run(prepared, run)

@@ -4,10 +4,10 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from coterie.app.local.preparation import NotTriggered
 from coterie.cli.render.output import print_error, print_message
 from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.secret_options import read_payload
-from coterie.local.preparation import NotTriggered
 from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import UserError, suggest_names
 from coterie_protocols.workflow.expressions.values import fold_case

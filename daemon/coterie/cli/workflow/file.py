@@ -9,9 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from coterie.cli.render.output import colorize, print_message
-from coterie.source.git.git_command import query_git
-from coterie.source.git.repository_names import (
+from coterie.actions.source.git.git_command import query_git
+from coterie.actions.source.git.repository_names import (
     EXPLICIT_BARE_ONLY,
     build_host_facts,
     build_repository_facts,
@@ -19,7 +18,8 @@ from coterie.source.git.repository_names import (
     derive_full_name,
     list_repository_names,
 )
-from coterie.source.requirements import uses_actions
+from coterie.actions.source.requirements import uses_actions
+from coterie.cli.render.output import colorize, print_message
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
 from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector

@@ -4,12 +4,12 @@ from collections.abc import Collection, Iterator, Sequence
 from time import monotonic, sleep
 from typing import Final
 
+from coterie.actions.source.git.repository_names import find_repository_names
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
 from coterie.cli.workflow.clone import Clone, select_pushed_runs
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument, RunRowDocument
-from coterie.source.git.repository_names import find_repository_names
 from coterie_protocols.errors import NotFound
 
 WAIT_S: Final = 30.0

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coterie.local.store.directories import get_runs_dir
+from coterie.app.local.store.directories import get_runs_dir
 from coterie.system.disk import make_private_dir, write_file_durably
 from coterie_protocols.errors import UserError
 

@@ -142,7 +142,7 @@ def _is_for_engine(file: Path | None, resume: str | None, store: Path | None) ->
         return not file.is_dir() and is_engine_workflow(file)
     if resume is None or store is not None:
         return resume is not None
-    from coterie.local.store.directories import find_local_run
+    from coterie.app.local.store.directories import find_local_run
 
     return not find_local_run(resume).is_actions_run()
 

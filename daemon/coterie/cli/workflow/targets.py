@@ -3,12 +3,12 @@
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
+from coterie.app.local.store.directories import find_matching_runs
 from coterie.cli.options import get_client
 from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, map_job_names, shorten_run_id
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
 from coterie.formats.short_names import match_named_jobs
-from coterie.local.store.directories import find_matching_runs
 from coterie_protocols.errors import NotFound, UserError, format_truncated_list, suggest_names
 
 if TYPE_CHECKING:

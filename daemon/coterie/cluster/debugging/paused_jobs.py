@@ -19,7 +19,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.formats.debug_protocol import OpenShell, Request, Resume, RunCommand, touches_job
 from coterie.formats.humanize import truncate_to_fit
 from coterie.node.interface import Node
-from coterie.ports.debugger import Debugger, PausedJob, PauseRules
+from coterie.node.ports.debugger import Debugger, PausedJob, PauseRules
 from coterie_protocols.clock.ops import RULES_V3, RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed, NotFound, UserError

@@ -15,7 +15,7 @@ import trio
 from coterie.cluster.debugging.pause_views import list_pauses
 from coterie.cluster.debugging.paused_jobs import PausedJobs
 from coterie.formats.debug_protocol import Data, DebugChannel, EndOfData, Refused
-from coterie.ports.network import MemberStreams, Unreachable
+from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 

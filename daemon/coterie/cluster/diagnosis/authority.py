@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from coterie.cluster.runs.lineage import confirm_metadata, iter_attempts
 from coterie.formats.humanize import format_names, truncate
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import Person

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coterie.cluster.members.views import InviteView
-from coterie.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public
-from coterie.ports.network import KnownPeer
+from coterie.node.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public
+from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.genesis_and_join import (
     ADDRESSES_MAX,

@@ -26,8 +26,8 @@ from coterie.cluster.members.views import (
 from coterie.cluster.members.voters import VotersView, build_voters_view, change_voters
 from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
-from coterie.ports.blobs import Blobs
+from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.encoding import Cid, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError

@@ -6,7 +6,7 @@ import structlog
 
 from coterie.cluster.members.lagging_members import describe_outdated_members
 from coterie.node.interface import Node
-from coterie.ports.events import Store
+from coterie.node.ports.events import Store
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.messages import REMOVALS_VERSION
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from coterie.cluster.members.views import ReadableSecretView
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotARecipient
 from coterie_protocols.identity import PeerId, SigningKey

@@ -10,7 +10,7 @@ import structlog
 import trio
 
 from coterie.node.interface import Node
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Register
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey

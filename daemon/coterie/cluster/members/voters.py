@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 import trio
 
-from coterie.peer.peer import Peer
+from coterie.node.peer.peer import Peer
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 

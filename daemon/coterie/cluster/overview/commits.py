@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from coterie.actions.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie.cluster.overview.views import CommitView
-from coterie.ports.blobs import Blobs
-from coterie.source.git.changes import PAYLOAD_COMMITS_MAX
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import UntrustedOrigin

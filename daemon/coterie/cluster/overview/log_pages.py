@@ -20,7 +20,7 @@ from coterie.cluster.overview.log_index import (
 from coterie.cluster.overview.views import LogLinesView, LogMatchesView
 from coterie.cluster.views import JobView, StepView
 from coterie.formats.log_lines import TIMESTAMP_CHARS
-from coterie.peer.fetch_server import closing
+from coterie.node.transfer.fetch_server import closing
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import NotFound, suggest_names
 

@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from coterie.actions.runner.plans import RunPlanCache
+from coterie.actions.runner.steps.step_context import format_raw_title
+from coterie.actions.runner.steps.step_use import StepInstance
 from coterie.cluster.overview.log_index import TitlePattern
-from coterie.ports.blobs import Blobs
-from coterie.runner.plans import RunPlanCache
-from coterie.runner.steps.step_context import format_raw_title
-from coterie.runner.steps.step_use import StepInstance
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.replica.queries.runs import RunQueries

@@ -6,9 +6,9 @@ from typing import Final
 import trio
 
 from coterie.cluster.views import CopiesView
-from coterie.peer.fetch_server import UploadProgress
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import Network, Unreachable
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import Network, Unreachable
+from coterie.node.transfer.fetch_server import UploadProgress
 from coterie_protocols.clock.ops import get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId

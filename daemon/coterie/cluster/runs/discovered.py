@@ -10,7 +10,7 @@ from pydantic import ConfigDict, Field
 from coterie.cluster.requests import PathText, SubmitRequest
 from coterie.cluster.runs.submission import Submitter, require_capacity
 from coterie.node.interface import Node
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.policy import allows_discovered_workflows
 

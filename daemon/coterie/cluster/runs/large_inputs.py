@@ -6,8 +6,8 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from coterie.ports.blobs import Blobs
-from coterie.runner.caches import get_cache_scopes
+from coterie.actions.runner.caches import get_cache_scopes
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import Cache, Submit
 from coterie_protocols.clock.placement import (

@@ -8,13 +8,13 @@ import trio
 
 from coterie.cluster.runs.missing_blobs import MissingBlobErrors
 from coterie.cluster.view_builders import find_task_specs
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.disk_quotas import QuotaExceeded
-from coterie.peer.fetch_server import closing, read_blob
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import Network, Unreachable
-from coterie.ports.tasks import Logs
-from coterie.store.blobs.file_blobs import matches_cid
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import Network, Unreachable
+from coterie.node.ports.tasks import Logs
+from coterie.node.store.blobs.file_blobs import matches_cid
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.disk_quotas import QuotaExceeded
+from coterie.node.transfer.fetch_server import closing, read_blob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, format_truncated_list, suggest_names
 from coterie_protocols.identity import PeerId

@@ -4,9 +4,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from coterie.cluster.view_builders import format_run_command
-from coterie.peer.blob_fetcher import format_removal
-from coterie.ports.blobs import Blobs
-from coterie.ports.network import Network
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import Network
+from coterie.node.transfer.blob_fetcher import format_removal
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId

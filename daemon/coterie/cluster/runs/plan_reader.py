@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from coterie.peer.fork_requests import find_rejection
-from coterie.ports.blobs import Blobs
+from coterie.cluster.runs.fork_requests import find_rejection
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.effects import StartTask
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries

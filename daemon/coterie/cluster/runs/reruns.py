@@ -4,8 +4,10 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from coterie.actions.runner.jobs.contexts import build_needs_context
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
+from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.lineage import has_foreign_files, has_same_files
 from coterie.cluster.runs.rerun_approvals import renew_approvers
@@ -13,10 +15,8 @@ from coterie.cluster.runs.submission import Submitter, attach_facts, require_deb
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
 from coterie.cluster.views import RUN_CHARS_SHOWN
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.fork_requests import find_rerun_refusal
-from coterie.ports.blobs import Blobs
-from coterie.runner.jobs.contexts import build_needs_context
+from coterie.node.ports.blobs import Blobs
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, TryLater, UserError

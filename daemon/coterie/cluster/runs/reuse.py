@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 import trio
 
 from coterie.formats.humanize import format_names
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.ports.reuse import Probe
+from coterie.node.ports.reuse import Probe
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import Done, Submit
 from coterie_protocols.clock.placement import PREFERRED_MAX

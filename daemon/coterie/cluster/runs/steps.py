@@ -7,8 +7,8 @@ from typing import Final
 import trio
 
 from coterie.cluster.views import JobStepsView, JobTestsView, StepView
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError

@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from coterie.source.git.repository_names import build_repository_facts
+from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.shared_values import SharedRecord

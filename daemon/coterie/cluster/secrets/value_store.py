@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_file import (
     ALL_REPOSITORIES,
@@ -23,7 +24,6 @@ from coterie.cluster.secrets.value_file import (
     to_document,
 )
 from coterie.cluster.views import ValueView
-from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound, UserError

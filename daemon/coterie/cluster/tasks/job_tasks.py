@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie.cluster.tasks.tasks import KEYED_TASK_WORKFLOW, TaskService
 from coterie.cluster.tasks.views import TaskRequest, TaskView
-from coterie.ports.job_api import JobIdentity
+from coterie.node.ports.job_api import JobIdentity
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import Policy, TaskFacts, find_policy_violation

@@ -9,7 +9,7 @@ import structlog
 import trio
 
 from coterie.node.interface import Node
-from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId, Submit, get_referenced_blobs
 from coterie_protocols.clock.transitions import build_transition, derive_chain_id
 from coterie_protocols.effects import StartWorkflow

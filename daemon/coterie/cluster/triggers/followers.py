@@ -2,7 +2,7 @@
 
 from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN

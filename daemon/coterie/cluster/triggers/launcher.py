@@ -15,7 +15,7 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get_repository_identity
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
 from coterie_protocols.effects import StartWorkflow

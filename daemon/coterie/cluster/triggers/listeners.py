@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import Json, Trigger

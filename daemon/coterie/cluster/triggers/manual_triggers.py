@@ -13,7 +13,7 @@ from coterie.cluster.triggers.launcher import build_request, reseal_values
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import OutcomeErrorView, OutcomeView
 from coterie.node.interface import Node
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import SigningKey

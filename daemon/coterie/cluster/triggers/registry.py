@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.actions.action_sources import RemoteFinder
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.triggers.automatic_runs import CopyBlobs
@@ -22,10 +23,9 @@ from coterie.cluster.triggers.registered_repositories import (
 from coterie.cluster.triggers.views import InputsView, InputView, RegistrationView, ScheduleView
 from coterie.formats.short_names import matches_path
 from coterie.node.interface import Node
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.disk_quotas import QuotaExceeded
-from coterie.ports.blobs import Blobs
-from coterie.runner.actions.action_sources import RemoteFinder
+from coterie.node.ports.blobs import Blobs
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.disk_quotas import QuotaExceeded
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, Unregister, get_referenced_blobs
 from coterie_protocols.clock.provenance import Provenance

@@ -14,13 +14,13 @@ from anyio.abc import TaskStatus
 
 import coterie
 import coterie_protocols
+from coterie.actions.sandbox.spawner import CannotStart, Exit, Spawner
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import ConfigurationFailure, ErrorClass, StepFailed, TemporaryFailure
 from coterie.engine.functions.messages import OVERHEAD_BYTES
 from coterie.engine.functions.worker_handle import START_S_MAX, WorkerDied, WorkerProcess
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
-from coterie.sandbox.spawner import CannotStart, Exit, Spawner
 
 IDLE_S: Final = 60.0
 """How long a worker may be idle before it is stopped."""

@@ -6,7 +6,12 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from coterie.store.errors import build_move_aside_command, explain_sqlite_error, is_caused_by_full_disk, is_corruption
+from coterie.node.store.errors import (
+    build_move_aside_command,
+    explain_sqlite_error,
+    is_caused_by_full_disk,
+    is_corruption,
+)
 from coterie.system.disk import DISK_FULL_HINT, DiskFailed
 from coterie_protocols.errors import UserError
 

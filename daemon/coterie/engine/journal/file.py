@@ -17,7 +17,7 @@ from coterie.engine.journal.errors import (
     build_corruption_error,
     translate_journal_errors,
 )
-from coterie.store.database import (
+from coterie.node.store.database import (
     QUICK_CHECK_BYTES_MAX,
     check_schema_version,
     create_private_file,
@@ -25,7 +25,7 @@ from coterie.store.database import (
     sync_directory,
     upgrade,
 )
-from coterie.store.errors import StoreFailed
+from coterie.node.store.errors import StoreFailed
 
 Durability = Literal["strict", "relaxed", "none"]
 """The durability of a commit.

@@ -14,10 +14,10 @@ from coterie.engine.journal.errors import JournalDamaged, build_corruption_error
 from coterie.engine.journal.executions import ExecutionRecords
 from coterie.engine.journal.file import JournalFile
 from coterie.engine.journal.rows import FROM_POSITION
-from coterie.store.database import sync_directory
+from coterie.node.store.database import sync_directory
 
 if TYPE_CHECKING:  # workflow definitions do not need these, and they import trio and a decoder
-    from coterie.store.blobs.file_blobs import FileBlobs
+    from coterie.node.store.blobs.file_blobs import FileBlobs
     from coterie_protocols.encoding import Cid
 
 _ANY_SIZE: Final = 2**62  # the engine has already enforced result_bytes_max
@@ -109,7 +109,7 @@ class ResultFiles:
 
     def _open(self) -> "BlobsPort | FileBlobs":
         if self._blobs is None:
-            from coterie.store.blobs.file_blobs import FileBlobs
+            from coterie.node.store.blobs.file_blobs import FileBlobs
 
             assert self._directory is not None
             self._blobs = FileBlobs(self._directory, _ANY_SIZE)

@@ -13,7 +13,7 @@ from typing import Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from coterie.retention.inventory import Inventory
+from coterie.cluster.retention.inventory import Inventory
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.cron import find_last_times

@@ -12,7 +12,7 @@ import structlog
 import trio
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from coterie.runner.service.http import HttpRequest, Response, serve_untrusted
+from coterie.actions.runner.service.http import HttpRequest, Response, serve_untrusted
 from coterie.system.disk import write_file_durably
 from coterie_protocols.errors import UserError
 

@@ -10,14 +10,14 @@ Source of the claims' names: docs.github.com, "OpenID Connect reference".
 from dataclasses import dataclass
 from typing import Final
 
+from coterie.actions.runner.jobs.contexts import JobAttempt, build_github_context, build_job_context
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.runner import complete_task
+from coterie.actions.runner.runs.job_evaluator import JobEvaluator
+from coterie.actions.runner.runs.job_task import JobTask
+from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie.cluster.secrets.job_values import JobValueResolver
-from coterie.ports.blobs import Blobs
-from coterie.runner.jobs.contexts import JobAttempt, build_github_context, build_job_context
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.runner import complete_task
-from coterie.runner.runs.job_evaluator import JobEvaluator
-from coterie.runner.runs.job_task import JobTask
-from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.effects import StartTask

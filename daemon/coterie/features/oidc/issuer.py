@@ -13,8 +13,8 @@ from coterie.cluster.oidc_signers import list_signers
 from coterie.features.oidc.claims import require_eligible_run
 from coterie.features.oidc.signer import SIGNER_SERVICE, SIGNING_S_MAX, Signer, SigningReply, SigningRequest
 from coterie.features.relay.handshake import receive_message, send_message
-from coterie.ports.network import MemberStreams, Unreachable
-from coterie.ports.relay import IdentityToken, JobToken, PermissionResolver, TokenIssuer
+from coterie.node.ports.network import MemberStreams, Unreachable
+from coterie.node.ports.relay import IdentityToken, JobToken, PermissionResolver, TokenIssuer
 from coterie_protocols.errors import NotAllowed, TryLater
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId

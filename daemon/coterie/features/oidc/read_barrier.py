@@ -14,7 +14,7 @@ from pydantic import BaseModel
 
 from coterie.features.relay.handshake import receive_message, send_message
 from coterie.node.interface import Node
-from coterie.ports.network import MemberStreams, Unreachable
+from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.consensus.paxos import has_enough_votes
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId

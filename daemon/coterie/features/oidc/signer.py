@@ -13,15 +13,15 @@ import structlog
 import trio
 from pydantic import BaseModel, Field
 
+from coterie.actions.runner.plans import RunPlanCache
 from coterie.cluster.oidc_signers import get_issuer, list_signers, read_keys
 from coterie.features.oidc.claims import ClaimResolver, require_eligible_run
 from coterie.features.oidc.keys import KeyFile
 from coterie.features.oidc.read_barrier import ReadBarrier, wait_for_events
 from coterie.features.relay.handshake import receive_message, send_message
 from coterie.node.interface import Node
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.ports.relay import find_audience_problem
-from coterie.runner.plans import RunPlanCache
+from coterie.node.ports.relay import find_audience_problem
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.errors import BadMessage, NotAllowed, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId

@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.runs.fork_requests import find_request_key, get_decision
 from coterie.cluster.runs.reruns import NothingToRerun
 from coterie.features.people.actions import PersonActions
 from coterie.features.people.comments import CommandComment, CommentReader, react, reply
@@ -26,7 +27,6 @@ from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
-from coterie.peer.fork_requests import find_request_key, get_decision
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import build_transition

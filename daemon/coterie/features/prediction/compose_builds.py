@@ -8,8 +8,8 @@ from typing import Final, cast
 
 import yaml
 
+from coterie.actions.runner.containers.docker_client import COMPOSE_VALUE_OPTIONS
 from coterie.features.prediction.program_calls import RepositoryFiles
-from coterie.runner.containers.docker_client import COMPOSE_VALUE_OPTIONS
 
 SERVICES_MAX: Final = 100
 _DEFAULT_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")

@@ -15,15 +15,15 @@ from uuid import uuid4
 
 import trio
 
+from coterie.actions.runner.containers.engine import EngineFailed, NoEngine, QueryTimeout, SlowEngine
+from coterie.actions.runner.containers.job_engine import STOPPED_PREFIX
+from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.jobs.job_request import JobRequest
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
+from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.features.prediction.machine import Machine
-from coterie.local.local_artifact_store import LocalArtifactStore
-from coterie.runner.containers.engine import EngineFailed, NoEngine, QueryTimeout, SlowEngine
-from coterie.runner.containers.job_engine import STOPPED_PREFIX
-from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job_request import JobRequest
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings
-from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.workflow.model import Json, Submission

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from coterie.actions.runner.job_helpers.buildx.instructions import parse_instructions
 from coterie.features.prediction.obstacle import Obstacle
-from coterie.runner.job_helpers.buildx.instructions import parse_instructions
 
 _HEREDOC_PODMAN: Final = (4, 8)
 _UNTESTED_PODMAN: Final = (4, 4)

@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
+from coterie.actions.runner.built_in.docker_lists import parse_items
+from coterie.actions.runner.images.image_names import IMAGE_NAME_HINT, is_valid_image_name
 from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.obstacle import Obstacle
-from coterie.runner.built_in.docker_lists import parse_items
-from coterie.runner.containers.image_names import IMAGE_NAME_HINT, is_valid_image_name
 from coterie_protocols.workflow.action_reference import ImageAction, read_reference
 
 _PLACEHOLDER: Final = re.compile(r"[$`{%]|^[@_]$")

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.runner.steps.conditions import build_status_functions
+from coterie.actions.runner.steps.conditions import build_status_functions
 from coterie_protocols.workflow.expressions import (
     Expression,
     ExpressionError,

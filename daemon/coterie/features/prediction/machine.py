@@ -12,21 +12,21 @@ from typing import Final
 
 import trio
 
-from coterie.runner.containers.docker_client import has_plugin
-from coterie.runner.containers.engine import Engine, EngineChoice, NoEngine, find_engine
-from coterie.runner.containers.job_engine import HELPER_DIRS, find_job_engine
-from coterie.runner.containers.platforms import list_platforms
-from coterie.runner.containers.rules import ContainerRules
-from coterie.runner.job_helpers.as_root import list_installed_packages
-from coterie.runner.job_helpers.services.installed import find_missing_package
-from coterie.runner.jobs.environment import build_base_environment
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings
-from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
-from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
-from coterie.sandbox.processes.users import read_subordinate_ids
-from coterie.sandbox.workspace import Workspace
+from coterie.actions.runner.containers.docker_client import has_plugin
+from coterie.actions.runner.containers.engine import Engine, EngineChoice, NoEngine, find_engine
+from coterie.actions.runner.containers.job_engine import HELPER_DIRS, find_job_engine
+from coterie.actions.runner.containers.platforms import list_platforms
+from coterie.actions.runner.containers.rules import ContainerRules
+from coterie.actions.runner.job_helpers.as_root import list_installed_packages
+from coterie.actions.runner.job_helpers.services.installed import find_missing_package
+from coterie.actions.runner.jobs.environment import build_base_environment
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
+from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
+from coterie.actions.sandbox.isolation.rootless_overlay import RootlessOverlay
+from coterie.actions.sandbox.processes.users import read_subordinate_ids
+from coterie.actions.sandbox.workspace import Workspace
 
 SUDO_S_MAX: Final = 10.0
 USE_BWRAP: Final = "use the isolation level `bwrap` (see `coterie doctor`)"

@@ -6,6 +6,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from coterie.actions.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
+from coterie.actions.runner.containers.engine import NoEngine, SlowEngine
 from coterie.features.prediction.engine_limits import find_container_limits
 from coterie.features.prediction.invalid_images import inspect_action_images, inspect_image
 from coterie.features.prediction.job_steps import ReachableStep, build_known_values, list_steps
@@ -16,8 +18,6 @@ from coterie.features.prediction.published_ports import find_unavailable_ports, 
 from coterie.features.prediction.step_obstacles import StepInspector
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, list_unserved
 from coterie.formats.humanize import format_names
-from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
-from coterie.runner.containers.engine import NoEngine, SlowEngine
 from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_PREFIX
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.expressions import to_text

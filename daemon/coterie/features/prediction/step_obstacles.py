@@ -7,6 +7,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from coterie.actions.runner.built_in.docker_build import DEFAULT_CONTEXT
+from coterie.actions.runner.containers.engine import SlowEngine
+from coterie.actions.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
+from coterie.actions.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 from coterie.features.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
 from coterie.features.prediction.engine_limits import find_engine_limits, needs_buildkit
 from coterie.features.prediction.invalid_images import inspect_command_images
@@ -15,10 +19,6 @@ from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.obstacle import Obstacle
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_published_ports
-from coterie.runner.built_in.docker_build import DEFAULT_CONTEXT
-from coterie.runner.containers.engine import SlowEngine
-from coterie.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
-from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 
 _SETUP_ACTIONS: Final = {
     **dict.fromkeys(("python", "python3", "pip", "pip3"), ("python", "uv", "conda", "mamba", "venv")),

@@ -12,10 +12,10 @@ from typing import Final, Literal
 
 import trio
 
+from coterie.actions.runner.service.http import HttpRequest, JobConnections
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.forge.hosts import Host
 from coterie.forge.tokens import Token
-from coterie.runner.service.http import HttpRequest, JobConnections
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 

@@ -8,13 +8,13 @@ from functools import partial
 
 import trio
 
+from coterie.actions.runner.service.http import HttpRequest, Response, serve_connection
 from coterie.features.relay.connection import build_error_response
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.handshake import RELAY_SERVICE, RelayReply, RelayRequest, receive_message, send_message
 from coterie.features.relay.server import HANDSHAKE_S_MAX, RelayServer
-from coterie.ports.network import MemberStreams, Unreachable
-from coterie.ports.relay import TOKEN_PREFIX, JobToken, PermissionResolver
-from coterie.runner.service.http import HttpRequest, Response, serve_connection
+from coterie.node.ports.network import MemberStreams, Unreachable
+from coterie.node.ports.relay import TOKEN_PREFIX, JobToken, PermissionResolver
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.workflow.token_permissions import get_default_permissions

@@ -11,9 +11,9 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import httpx
 
+from coterie.actions.runner.service.http import HttpRequest, Response
 from coterie.features.relay.grant import RelayError
 from coterie.forge.hosts import Host
-from coterie.runner.service.http import HttpRequest, Response
 
 READ_S_MAX: Final = 600.0
 """A server can be silent for a long time while it prepares a large pack."""

@@ -4,12 +4,12 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
+from coterie.actions.runner.job_helpers.runner_program import format_runner_label
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie.features.runners.fleet import ACTIVE_PHASES, Phase, RunnerCapacity
 from coterie.features.runners.ports import RunnerLaunch
 from coterie.node.interface import Node
-from coterie.runner.job_helpers.runner_program import format_runner_label
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.errors import NotAllowed
@@ -21,7 +21,7 @@ from coterie_protocols.workflow.inputs import DISPATCH
 
 SECRET: Final = "RUNNER_SECRET"
 FILE: Final = "github-runner.yml"
-ACTION: Final = "coterie/runner@v1"
+ACTION: Final = "coterie/actions/runner@v1"
 TIMEOUT_MINUTES: Final = 5 * 24 * 60
 """GitHub's maximum job duration of five days."""
 WEEK_MS: Final = 7 * 24 * 3600 * 1000

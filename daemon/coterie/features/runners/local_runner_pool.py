@@ -8,15 +8,15 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.output.step_records import StepResult
+from coterie.actions.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
+from coterie.actions.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
+from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.features.runners.cluster_provisioner import FILE, SECRET, build_runner_workflow
 from coterie.features.runners.fleet import ACTIVE_PHASES, Phase, RunnerCapacity
 from coterie.features.runners.ports import RunnerLaunch
-from coterie.local.local_artifact_store import LocalArtifactStore
-from coterie.runner.jobs.contexts import JobAttempt
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.output.step_records import StepResult
-from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
-from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie_protocols.clock.ops import RunId, Status
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import Submission

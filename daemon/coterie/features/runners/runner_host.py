@@ -11,17 +11,17 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.job_helpers.runner_program import detect_runner_labels
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.app.event_loop import get_shutdown_signals
+from coterie.app.local.execute import GRACE, lock_work_dir
+from coterie.app.local.standalone_settings import load_standalone_settings
 from coterie.features.runners.autoscaler import AutoscalerStatus
 from coterie.features.runners.local_runner_pool import open_runner_pool
 from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
 from coterie.forge.api import http_client
-from coterie.local.execute import GRACE, lock_work_dir
-from coterie.local.standalone_settings import load_standalone_settings
-from coterie.runner.job_helpers.runner_program import detect_runner_labels
-from coterie.runner.jobs.job_runner import JobRunner
-from coterie.runner.jobs.runner_settings import RunnerSettings
 from coterie.system.exception_groups import find_user_error
 from coterie.system.locations import get_home_dir, get_user_data_dir
 from coterie_protocols.errors import UserError

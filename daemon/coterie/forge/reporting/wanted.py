@@ -5,12 +5,12 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Protocol
 
+from coterie.cluster.runs.fork_requests import is_withdrawn
 from coterie.cluster.runs.job_names import name_task
 from coterie.cluster.views import JobStepsView, JobView, RunView
 from coterie.forge.check_names import format_check_name
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import STATES, JobReport, build_reports, merge_reports
-from coterie.peer.fork_requests import is_withdrawn
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import OMISSIONS

@@ -13,6 +13,8 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.actions.runner.actions.action_errors import CalledWorkflowUnavailable
+from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.reuse import prefer_providers
 from coterie.cluster.runs.submission import TITLE_CHARS_MAX, get_next_run_number
@@ -30,9 +32,7 @@ from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.node.interface import Node
-from coterie.ports.blobs import Blobs
-from coterie.runner.actions.action_errors import CalledWorkflowUnavailable
-from coterie.source.git.repository_names import build_repository_facts
+from coterie.node.ports.blobs import Blobs
 from coterie.system.disk import DiskFailed, explain_os_error
 from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie.system.exception_groups import flatten_exceptions

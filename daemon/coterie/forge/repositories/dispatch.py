@@ -23,7 +23,7 @@ from coterie.forge.repositories.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription, shadows_pull_request
 from coterie.forge.responses import ApiError
-from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import Person

@@ -7,11 +7,11 @@ like the states of a ref, so that the voters choose among those of several polle
 
 from dataclasses import replace
 
+from coterie.cluster.runs.fork_requests import Decision, find_request_key, get_decision_to_act_on, list_withdrawn
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_approval_workflow
 from coterie.forge.repositories.recorder import ChangeRecorder
-from coterie.peer.fork_requests import Decision, find_request_key, get_decision_to_act_on, list_withdrawn
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, APPROVERS_MAX, Gate

@@ -7,6 +7,7 @@ The rules compare commits. Only changes of reviewers, which name no commit, also
 from collections.abc import Sequence
 from typing import Final
 
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.repositories.activities import Activity, State
 from coterie.forge.repositories.forge_queries import Document
@@ -15,7 +16,6 @@ from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.merges import has_ancestor
 from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork, is_merged
 from coterie.forge.repositories.pushes import BRANCH
-from coterie.source.git.changes import NULL_SHA
 
 _CODE_OWNERS: Final = tuple(f"{prefix}CODEOWNERS" for prefix in ("", "docs/", ".github/", ".gitea/", ".forgejo/"))
 

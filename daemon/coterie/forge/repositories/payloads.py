@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import quote
 
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.runs.submission import TITLE_CHARS_MAX
 from coterie.forge.api import GitHubApi
 from coterie.forge.public_fields import RELATED_REPOSITORIES, select_public_fields
@@ -16,7 +17,6 @@ from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import ApiError, is_denied
-from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.static_contexts import build_user_payload
 from coterie_protocols.workflow.trigger_filters import get_string_at

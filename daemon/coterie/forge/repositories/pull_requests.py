@@ -10,6 +10,7 @@ from datetime import datetime
 from math import inf
 from typing import Final
 
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.activities import (
@@ -32,7 +33,6 @@ from coterie.forge.repositories.pull_request_events import PullRequestEvents, is
 from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS, PusherFinder
 from coterie.forge.repositories.pushes import BRANCH, Refs
 from coterie.forge.repositories.recorder import ChangeRecorder
-from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.workflow.trigger_filters import get_string_at
 

@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 import structlog
 import trio
 
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.events import get_account_id
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.pushes import TAG
 from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited
-from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at

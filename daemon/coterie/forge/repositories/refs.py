@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import RefChanges
 from coterie.forge.repositories.events import RepositoryEvent, build_delete_event, build_push_events
@@ -13,7 +14,6 @@ from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS, PusherFinder, Pushers, RefUpdate
 from coterie.forge.repositories.pushes import TAG, iter_changed_refs, read_commit, read_push
 from coterie.forge.repositories.recorder import ChangeRecorder
-from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 REWINDS_MAX: Final = 5

@@ -16,6 +16,7 @@ import trio
 
 from coterie.cluster.deleted_workflows import DELETED_WORKFLOWS, record_deleted_workflows
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
+from coterie.cluster.runs.fork_requests import get_decision_to_act_on
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
@@ -33,7 +34,6 @@ from coterie.forge.repositories.refs import RefSync
 from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import is_temporary
-from coterie.peer.fork_requests import get_decision_to_act_on
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotAllowed, UserError

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from coterie.actions.runner.actions.action_sources import PrivateRemote
 from coterie.cluster.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
@@ -14,7 +15,6 @@ from coterie.forge.repositories.pushes import BRANCH, TAG
 from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
 from coterie.forge.rest_source import WORKFLOW_DIRS
 from coterie.forge.shared_actions import find_shared_remote
-from coterie.runner.actions.action_sources import PrivateRemote
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.filter_pattern import find_including_pattern

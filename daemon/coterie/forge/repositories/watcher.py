@@ -11,6 +11,7 @@ from typing import Any
 
 import trio
 
+from coterie.actions.source.git.repository_names import build_host_facts, list_repository_names
 from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
@@ -22,7 +23,6 @@ from coterie.forge.repositories.pushes import BRANCH, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
-from coterie.source.git.repository_names import build_host_facts, list_repository_names
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.transitions import SYNCED_KEY
 from coterie_protocols.errors import NotFound, UserError

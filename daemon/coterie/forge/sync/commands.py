@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.workflow_modes import (
     ACKNOWLEDGED,
     MODES,
@@ -29,7 +30,6 @@ from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoll
 from coterie.forge.sync.listing import WARNINGS
 from coterie.forge.sync.locations import Location, locate
 from coterie.forge.sync.poller import build_cursors
-from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
 from coterie_protocols.workflow.secret_validation import BadValue

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from coterie.actions.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import Host, parse_host
 from coterie.forge.repositories.directories import derive_repository_name
@@ -24,7 +25,6 @@ from coterie.forge.tokens import (
     needs_new_token,
     parse_token,
 )
-from coterie.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, derive_repository_id
 

@@ -13,7 +13,7 @@ from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
-from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.transitions import derive_chain_id
 from coterie_protocols.effects import StartWorkflow

@@ -9,6 +9,7 @@ from typing import Any, Final
 import structlog
 import trio
 
+from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
@@ -44,8 +45,7 @@ from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.refresher import WorkflowRefresher
 from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.sandbox.untrusted_files import remove_tree
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 import trio
 
-from coterie.runner.service.http import HttpRequest, Response, ToolkitHttpError, serve_untrusted
+from coterie.actions.runner.service.http import HttpRequest, Response, ToolkitHttpError, serve_untrusted
 from coterie_protocols.bounded_cache import BoundedCache
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024

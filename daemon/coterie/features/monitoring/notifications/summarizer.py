@@ -19,8 +19,8 @@ from coterie.features.monitoring.notifications.result_changes import ResultChang
 from coterie.formats.failure_summary import explain_failed_tests
 from coterie.formats.humanize import format_names, truncate_to_fit
 from coterie.formats.lines import strip_control_characters
-from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs
+from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import NotFound, UserError

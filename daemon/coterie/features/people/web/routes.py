@@ -37,7 +37,7 @@ from coterie.features.people.web.viewers import Viewer
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.responses import is_temporary
 from coterie.forge.transport import limit_attempts
-from coterie.peer.fetch_server import closing
+from coterie.node.transfer.fetch_server import closing
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import httpx
 
+from coterie.actions.runner.service.http import HttpRequest, Response, build_json_response
 from coterie.features.relay.api.api_routes import ApiRoute, RouteKind, find_route
 from coterie.features.relay.api.api_writes import Fields, WriteChecker
 from coterie.features.relay.api.edit_recording import EditRecorder
@@ -28,8 +29,7 @@ from coterie.features.relay.upstream import Upstream
 from coterie.forge.repositories.pull_request_events import parse_commit_id
 from coterie.forge.responses import ApiError
 from coterie.formats.hosts import is_loopback_host
-from coterie.ports.relay import REDIRECT_HEADER
-from coterie.runner.service.http import HttpRequest, Response, build_json_response
+from coterie.node.ports.relay import REDIRECT_HEADER
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _WHOLE_ANSWER: Final = {"accept-encoding": "identity", "range": ""}

@@ -16,6 +16,8 @@ import httpx
 import structlog
 import trio
 
+from coterie.actions.runner.service.http import Response
+from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
     EDIT_UNLISTED,
@@ -36,8 +38,6 @@ from coterie.forge.repositories.activities import (
 )
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests, list_releases
 from coterie.forge.responses import ApiError, ApiResponse
-from coterie.runner.service.http import Response
-from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import UserError
 
 RECORD_S_MAX: Final = 30.0

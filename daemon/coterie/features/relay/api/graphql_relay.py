@@ -14,6 +14,7 @@ import graphql
 from graphql import DocumentNode, FieldNode, FragmentDefinitionNode, GraphQLError, OperationDefinitionNode
 from graphql.validation import ASTValidationRule
 
+from coterie.actions.runner.service.http import HttpRequest, Response, build_json_response
 from coterie.features.relay.api.api_relay import ApiRelay
 from coterie.features.relay.api.graphql_fields import (
     AliasChecker,
@@ -25,7 +26,6 @@ from coterie.features.relay.api.graphql_fields import (
 from coterie.features.relay.grant import MERGE_DENIED, RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import Upstream, read_json
-from coterie.runner.service.http import HttpRequest, Response, build_json_response
 
 TOKENS_MAX: Final = 5000
 LOOKUPS_MAX: Final = 10

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlencode
 
+from coterie.actions.runner.service.http import HttpRequest
 from coterie.features.relay.api.imitation import MARKER_PREFIX, RESERVED_COMMENT, reject_reserved_comment
 from coterie.features.relay.grant import Grant, RelayError
 from coterie.features.relay.ref_rules import RefRules
-from coterie.runner.service.http import HttpRequest
 
 _TARGET: Final = re.compile(r"/issues/(?:(\d+)|comments/(\d+))(/.*)?")
 

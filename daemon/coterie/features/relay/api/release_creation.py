@@ -9,13 +9,13 @@ from http import HTTPStatus
 
 import httpx
 
+from coterie.actions.runner.service.http import Response, build_json_response
 from coterie.features.relay.api.api_writes import Fields
 from coterie.features.relay.api.edit_recording import EditRecorder
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import read_json
 from coterie.forge.responses import ApiError
-from coterie.runner.service.http import Response, build_json_response
 
 
 async def publish_with_new_tag(rules: RefRules, checked: Fields) -> Response:

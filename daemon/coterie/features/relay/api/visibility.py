@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from coterie.actions.runner.service.http import Response
 from coterie.features.relay.api.api_routes import RouteKind
 from coterie.features.relay.api.issue_rules import get_item_scope
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import read_body
 from coterie.forge.public_fields import select_public_fields
-from coterie.runner.service.http import Response
 from coterie_protocols.workflow.token_permissions import has_permission
 
 _OWN_EVENTS: Final = frozenset(

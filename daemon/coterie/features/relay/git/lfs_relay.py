@@ -21,11 +21,11 @@ from urllib.parse import quote, urlsplit
 import httpx
 import trio
 
+from coterie.actions.runner.service.http import CHUNK_BYTES, FilePart, HttpRequest, Response
 from coterie.features.relay.git.ref_names import is_valid_ref
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import Upstream, read_json
-from coterie.runner.service.http import CHUNK_BYTES, FilePart, HttpRequest, Response
 from coterie.system.symlinks import resolve_links
 
 LFS_PATH: Final = "/info/lfs/"

@@ -1,0 +1,1 @@
+"""Pulls, builds and stores the container images of jobs."""

@@ -1,0 +1,1 @@
+"""A job's private network, and the firewall of the strict sandbox."""

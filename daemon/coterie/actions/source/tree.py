@@ -1,0 +1,223 @@
+"""Packs source trees into reproducible tar files. `extraction.py` reads them."""
+
+import os
+import stat
+import tarfile
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final, Literal
+
+from coterie.actions.source.extraction import stays_inside
+from coterie.actions.source.git.git_command import query_git, run_git_if_repository
+from coterie.actions.source.history import append_history, is_small_and_unpublished
+from coterie.actions.source.plain_files import add_large_files, add_plain_files
+from coterie.actions.source.requirements import find_requirements
+from coterie.actions.source.value_files import EXCLUSION_REASON, find_value_files
+from coterie.actions.source.work_tree import (
+    BYTES_MAX,
+    FILES_MAX,
+    SUBMODULE_DEPTH_MAX,
+    build_file_count_error,
+    build_size_error,
+)
+from coterie_protocols.errors import UserError
+
+Mode = Literal["w", "a"]
+_NO_MODES: Final[Mapping[str, int]] = {}
+_VENV_MARKER: Final = "pyvenv.cfg"
+"""The file at the root of every Python virtual environment."""
+
+
+@dataclass(frozen=True, slots=True)
+class PackResult:
+    """A summary of a tar file. `skipped` lists symlinks that escape the tree, special files and unreadable files."""
+
+    files: int
+    bytes: int
+    skipped: tuple[str, ...]
+
+
+def pack_for_run(
+    root: Path, out: Path, workflows: Collection[str], for_others: bool, value_files: Collection[Path] = ()
+) -> tuple[str, ...]:
+    """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
+
+    `workflows` has the texts of the run's workflows. Content that git has is normally stored only in the git pack. If
+    `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
+    form that release 0.1.0 reads. `value_files` and the default files of secrets and variables are included only as
+    they were committed. Raise UserError on failure.
+    """
+    required = find_requirements(root, workflows)
+    full_history = required.full_history or is_small_and_unpublished(root)
+    excluded = find_value_files(root, value_files)
+    if for_others or required.plain_files:
+        history = append_history(out, root, full_history, add_extra=add_plain_files, value_files=excluded)
+    elif required.lfs_files:
+        history = append_history(out, root, full_history, add_extra=add_large_files, value_files=excluded)
+    else:
+        history = append_history(out, root, full_history, value_files=excluded)
+    if history is None or not history.has_files:
+        return pack_source(root, out, mode="a", value_files=value_files).skipped
+    return history.skipped
+
+
+def _read_index_modes(root: Path) -> dict[str, int]:
+    """Return the modes of tracked files if the file system does not store modes, and otherwise an empty dict."""
+    if query_git(root, "config", "--type=bool", "core.fileMode") != "false":
+        return {}
+    entries = (
+        entry.partition("\t") for entry in (run_git_if_repository(root, "ls-files", "--stage", "-z") or "").split("\0")
+    )
+    return {name: 0o755 if metadata.startswith("100755") else 0o644 for metadata, _, name in entries}
+
+
+def pack_source(
+    root: Path,
+    out: Path,
+    files_max: int = FILES_MAX,
+    bytes_max: int = BYTES_MAX,
+    mode: Mode = "w",
+    value_files: Collection[Path] = (),
+) -> PackResult:
+    """Write or append the tree at `root`, without `.git`, to the tar file `out`.
+
+    In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Omit
+    `value_files` and the default files of secrets and variables, unless they are committed and unchanged. Raise
+    UserError if the tree is too large.
+    """
+    names = set(list_source_files(root))
+    excluded = sorted(name for name in names & find_value_files(root, value_files) if not _is_committed(root, name))
+    result = _pack(root, iter(names.difference(excluded)), out, files_max, bytes_max, mode, _read_index_modes(root))
+    return replace(result, skipped=(*result.skipped, *(f"{name}: {EXCLUSION_REASON}" for name in excluded)))
+
+
+def _is_committed(root: Path, name: str) -> bool:
+    """Return whether HEAD contains the file with its current content."""
+    pathspec = ("--", f":(literal){name}")
+    is_in_head = query_git(root, "ls-tree", "HEAD", *pathspec) != ""
+    return is_in_head and not query_git(root, "diff", "--name-only", "HEAD", *pathspec)
+
+
+def pack_directory(
+    root: Path, out: Path, files_max: int = FILES_MAX, bytes_max: int = BYTES_MAX, mode: Mode = "w"
+) -> PackResult:
+    """Pack all files under `root`, including those that git ignores."""
+    return _pack(root, _list_all_files(root), out, files_max, bytes_max, mode)
+
+
+def pack_files(root: Path, names: Collection[str], out: Path) -> tuple[frozenset[str], tuple[str, ...]]:
+    """Pack the named files under `root`. Return the names that were packed, and the skipped paths."""
+    skipped = _pack(root, iter(names), out, FILES_MAX, BYTES_MAX, "w", _read_index_modes(root)).skipped
+    with tarfile.open(out) as tar:
+        return frozenset(tar.getnames()), skipped
+
+
+def _pack(
+    root: Path,
+    unsorted: Iterator[str],
+    out: Path,
+    files_max: int,
+    bytes_max: int,
+    mode: Mode,
+    modes: Mapping[str, int] = _NO_MODES,
+) -> PackResult:
+    names = sorted(unsorted, key=os.fsencode)
+    if len(names) > files_max:
+        raise build_file_count_error(root, files_max, names)
+    skipped: list[str] = []
+    sizes: dict[str, int] = {}
+    total = 0
+    with tarfile.open(out, mode, format=tarfile.PAX_FORMAT) as tar:
+        for name in names:
+            try:
+                info = _build_tar_info(root, name)
+            except PermissionError as error:
+                skipped.append(f"{name}: {error.strerror}")
+                continue
+            except FileNotFoundError:
+                continue  # deleted since it was listed, such as an editor's swap file or a build product
+            if info is None:
+                skipped.append(name)
+                continue
+            info.mode = modes.get(name, info.mode)
+            sizes[name] = info.size
+            total += info.size
+            if total > bytes_max:
+                raise build_size_error(root, bytes_max, sizes)
+            try:
+                _add(tar, info, root / name)
+            except PermissionError as error:
+                skipped.append(f"{name}: {error.strerror}")
+            except FileNotFoundError:
+                total -= sizes.pop(name)
+    return PackResult(len(sizes), total, tuple(skipped))
+
+
+def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
+    if not info.isreg():
+        tar.addfile(info)
+        return
+    with path.open("rb") as file:
+        # A file that shrank after its size was read would corrupt all later entries.
+        try:
+            tar.addfile(info, file)
+        except OSError as error:
+            raise UserError(f"{path} changed while it was being packed: {error}", "submit again") from None
+
+
+def list_source_files(root: Path) -> Iterator[str]:
+    """Yield the paths of a source tree's files. In a git work tree, skip ignored files.
+
+    Outside git, yield the directory of a Python virtual environment but not its files, because a virtual environment
+    cannot be relocated.
+    """
+    if run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
+        yield from _list_git_files(root, "", SUBMODULE_DEPTH_MAX)
+    else:
+        yield from _list_all_files(root, include_venvs=False)
+
+
+def _list_all_files(root: Path, include_venvs: bool = True) -> Iterator[str]:
+    unlisted_dirs: list[str] = []  # yielded in place of their content
+    for directory, subdirectories, files in os.walk(
+        root, onerror=lambda error: unlisted_dirs.append(str(error.filename))
+    ):
+        subdirectories[:] = [name for name in subdirectories if name != ".git"]
+        if not include_venvs and directory != str(root) and _VENV_MARKER in files:
+            unlisted_dirs.append(directory)
+            subdirectories.clear()
+            continue
+        relative = Path(directory).relative_to(root).as_posix()
+        prefix = "" if relative == "." else f"{relative}/"
+        links = [name for name in subdirectories if (Path(directory) / name).is_symlink()]
+        yield from (prefix + name for name in (*files, *links))
+    yield from (Path(directory).relative_to(root).as_posix() for directory in unlisted_dirs)
+
+
+def _list_git_files(root: Path, prefix: str, depth: int) -> Iterator[str]:
+    """Yield the paths under `root`, recursing into submodules, which git lists as directories."""
+    output = run_git_if_repository(root, "ls-files", "-co", "--exclude-standard", "-z")
+    for name in dict.fromkeys(entry.rstrip("/") for entry in (output or "").split("\0")):
+        path = root / name
+        if not name or not os.path.lexists(path):
+            continue
+        if path.is_dir() and not path.is_symlink():
+            if depth and (path / ".git").exists():
+                yield from _list_git_files(path, f"{prefix}{name}/", depth - 1)
+        else:
+            yield prefix + name
+
+
+def _build_tar_info(root: Path, name: str) -> tarfile.TarInfo | None:
+    status = (root / name).lstat()
+    info = tarfile.TarInfo(name)
+    info.mode = stat.S_IMODE(status.st_mode) & 0o777
+    if stat.S_ISREG(status.st_mode):
+        info.size = status.st_size
+        return info
+    if not stat.S_ISLNK(status.st_mode):
+        return None
+    target = os.readlink(root / name)
+    info.type, info.linkname, info.mode = tarfile.SYMTYPE, target, 0o777
+    return info if stays_inside(name, target) else None

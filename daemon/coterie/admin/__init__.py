@@ -1,1 +1,0 @@
-"""Machine administration: the systemd service, backups and local testnets."""

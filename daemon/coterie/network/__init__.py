@@ -1,9 +1,0 @@
-"""Peer discovery and connectivity over libp2p, behind the `coterie.ports.network.Network` port.
-
-Only this package imports libp2p. It delivers messages without interpreting them. See docs/architecture.md for its
-components.
-"""
-
-from coterie.network.replacements import install_replacements
-
-install_replacements()

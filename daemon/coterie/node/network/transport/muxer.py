@@ -1,0 +1,296 @@
+"""Patches for yamux: atomic writes, bounded buffers, batched reads and window updates, pings and immediate abort."""
+
+import struct
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext, suppress
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import trio
+from libp2p.io.exceptions import ConnectionClosedError, IOException
+from libp2p.io.trio import TrioTCPStream
+from libp2p.stream_muxer.yamux import yamux
+
+from coterie.node.network.messaging.framing import WRITE_BYTES
+from coterie.node.network.transport.connection import iter_layers, read_tcp_rtt_s_min
+from coterie.node.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
+from coterie.node.network.transport.websocket import WebSocket
+from coterie.node.network.transport.window_growth import BASE_WINDOW_BYTES, WindowGrowth
+from coterie.system.patches import patch
+from coterie_protocols.identity import PeerId
+
+if TYPE_CHECKING:
+    from libp2p.stream_muxer.yamux.yamux import Yamux
+
+UNREAD_BYTES_MAX: Final = BASE_WINDOW_BYTES + 2 * 64 * 1024
+"""The limit on unread bytes per stream. This and the next limit rise by what `WindowGrowth` has granted."""
+BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
+"""The limit on unread bytes across all streams of a member's connection."""
+NON_MEMBER_BUFFERED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The limit on unread bytes across all streams of a non-member's connection."""
+WINDOW_UPDATE_DIVISOR: Final = 4
+READ_AHEAD_BYTES: Final = 256 * 1024
+"""The size of a read from a member's socket. Other peers are throttled, so their data stays in the kernel."""
+WRITE_STALL_S: Final = 10.0
+"""How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
+CLOSE_TIMEOUT_S: Final = 1.0
+RTT_DELAY_S: Final = 0.5
+"""The delay before the first measurement of the round-trip time, which the start of a connection would inflate."""
+RTT_INTERVAL_S: Final = 900.0
+"""The interval between measurements. They play no part in detecting failures, and users can request one at any time."""
+_PING: Final = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
+_ABORTED: Final = "the connection was aborted"
+_LIBRARY_WRITE: Final = yamux.YamuxStream.write
+
+
+def patch_flow_control() -> None:
+    """Reduce the maximum window and batch window updates, for all connections.
+
+    Together with `YamuxConnection`, the smaller window bounds the memory that a peer can consume. py-libp2p sends a
+    window update for every read, and it reads length prefixes byte by byte. Each update costs a frame and a system
+    call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
+    """
+    patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES)
+    patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update, write=_write_data)
+
+
+async def _write_data(stream: Any, data: bytes) -> None:
+    """Write data to a stream. Data that fits in one frame and in the window needs none of py-libp2p's locks.
+
+    Acquiring a lock takes an event loop iteration, which costs as much as encrypting a frame.
+    """
+    if stream.closed or stream.send_closed or not 0 < len(data) <= min(stream.send_window, WRITE_BYTES):
+        await _LIBRARY_WRITE(stream, data)
+        return
+    stream.send_window -= len(data)
+    header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_DATA, 0, stream.stream_id, len(data))
+    await stream.conn._write_frame(header + data)
+
+
+async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> None:
+    """Send a window update once a quarter of the window has been read."""
+    async with stream.window_lock:
+        stream._pending_recv_release += bytes_read
+        credit: int = stream._pending_recv_release
+        if credit * WINDOW_UPDATE_DIVISOR < stream.target_recv_window:
+            return
+        stream._pending_recv_release -= credit
+        stream.recv_window += credit
+        growth: int = stream.conn.coterie_transport.grow_window(stream.stream_id, stream.target_recv_window, credit)
+        stream.target_recv_window += growth
+        stream.recv_window += growth
+        credit += growth + stream._apply_autotune_epoch(len(stream.conn.stream_buffers.get(stream.stream_id, b"")))
+    await stream.send_window_update(credit)
+
+
+class YamuxConnection:
+    """The `TransportConnection` that sits between yamux and the encrypted session, on any underlying transport."""
+
+    def __init__(self, muxed: "Yamux", throttle: ReadThrottle) -> None:
+        """Patch `muxed`, which must not have been started yet."""
+        session: Any = muxed.secured_conn
+        self._peer = PeerId(muxed.peer_id.to_base58())
+        self._throttle = throttle
+        self._is_unthrottled = False
+        self._websocket = next((layer for layer in iter_layers(muxed) if isinstance(layer, WebSocket)), None)
+        self._charged_messages = 0
+        remote: tuple[str, int] | None = session.get_remote_address()
+        self.host = remote[0] if remote else ""
+        self.last_received_at = trio.current_time()
+        self.received_bytes = self.sent_bytes = 0
+        self._muxed = cast(Any, muxed)
+        self._received = trio.Event()
+        self._frame_waiters = trio.lowlevel.ParkingLot()
+        self._write_scope = trio.CancelScope()
+        self._aborted = False
+        self._read_session: Callable[[int | None], Awaitable[bytes]] = session.read
+        self._read_record: Callable[[], Awaitable[bytes]] = session.conn.read_msg
+        self._close_session: Callable[[], Awaitable[None]] = session.close
+        patch(session, read=self._read, close=self._close)
+        patch(session.conn, read_msg=self._receive)
+        patch(muxed, _write_frame=self._write_frame, stream_buffers=_Buffers(self._check_buffer_limits))
+        patch(muxed, _measure_rtt_loop=self._measure_rtt_periodically)
+        self._windows = WindowGrowth(muxed.stream_buffers)
+        self._recorded_rtt_s = 0.0
+        for layer in iter_layers(muxed):
+            if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
+                patch(layer, read_lock=nullcontext(), write_lock=nullcontext())
+                patch(layer, read=_ReadAhead(layer.read, lambda: self._is_unthrottled).read)
+
+    @property
+    def rtt_s(self) -> float:
+        return float(self._muxed.rtt())
+
+    @property
+    def rtt_s_min(self) -> float | None:
+        is_direct = self.host and self._websocket is None  # otherwise the socket may end at a proxy
+        return (read_tcp_rtt_s_min(self._muxed) if is_direct else None) or self.rtt_s or None
+
+    def abort(self) -> None:
+        """Stop all reads and writes. py-libp2p then tears down the layers above."""
+        self._aborted = True
+        for layer in iter_layers(self._muxed):
+            if isinstance(layer, trio.SocketStream):
+                layer.socket.close()  # py-libp2p might never close it.
+        self._write_scope.cancel()
+        if self._muxed._nursery is not None:
+            self._muxed._nursery.cancel_scope.cancel()
+
+    def grow_window(self, stream: int, window_bytes: int, read_bytes: int) -> int:
+        """Record a read from a stream, and return by how much its window grows. Only members get larger windows."""
+        return self._windows.grow(stream, window_bytes, read_bytes, trio.current_time()) if self._is_unthrottled else 0
+
+    def _check_buffer_limits(self, stream_bytes: int, total_bytes: int) -> bool:
+        """Return whether the buffered bytes are within the limits. If not, abort the connection."""
+        total_bytes_max = BUFFERED_BYTES_MAX if self._is_unthrottled else NON_MEMBER_BUFFERED_BYTES_MAX
+        extra_bytes = self._windows.extra_bytes
+        if stream_bytes <= UNREAD_BYTES_MAX + extra_bytes and total_bytes <= total_bytes_max + extra_bytes:
+            return True
+        self.abort()
+        return False
+
+    async def ping(self, timeout_s: float) -> bool:
+        """Send a yamux ping, which takes 12 bytes each way and no new stream."""
+        if self._received.is_set():  # Otherwise, another ping may be waiting for this event.
+            self._received = trio.Event()
+        return await self._ping_and_wait(self._received, timeout_s)
+
+    async def measure_rtt(self, timeout_s: float) -> None:
+        """Send a ping, and wait until its response has updated `rtt_s`."""
+        if self._muxed._ping_event.is_set():
+            patch(self._muxed, _ping_event=trio.Event())
+        await self._ping_and_wait(self._muxed._ping_event, timeout_s)
+
+    async def _ping_and_wait(self, response: trio.Event, timeout_s: float) -> bool:
+        with trio.move_on_after(timeout_s), suppress(IOException):
+            await self._write_frame(_PING)
+            await response.wait()
+            return True
+        return False
+
+    async def _measure_rtt_periodically(self) -> None:
+        """Replaces py-libp2p's loop, which starts the time after the write, when the response may have been handled."""
+        delay_s = RTT_DELAY_S
+        while True:
+            with trio.move_on_after(delay_s):
+                await self._muxed.event_shutting_down.wait()
+                return
+            with suppress(IOException):
+                await self._write_frame(_PING)
+            delay_s = RTT_INTERVAL_S
+
+    async def wait_for_frame(self) -> None:
+        """Wait until the muxer has handled more input, such as a window update."""
+        await self._frame_waiters.park()
+
+    async def _read(self, n: int | None = None) -> bytes:
+        """Read part of a frame. The muxer has handled everything that it read before."""
+        self._frame_waiters.unpark_all()
+        data = await self._read_session(n)
+        if not self._is_unthrottled:
+            await self._charge(estimate_frame_cost(data))
+        return data
+
+    async def _receive(self) -> bytes:
+        """Read an encrypted record, which may contain many frames or part of one."""
+        data = await self._read_record()
+        self.last_received_at = trio.current_time()
+        self.received_bytes += len(data)
+        self._record_rtt()
+        self._received.set()
+        self._is_unthrottled = self._throttle.is_exempt(self._peer)
+        if not self._is_unthrottled:
+            messages = self._websocket.messages - self._charged_messages if self._websocket else 0
+            self._charged_messages += messages
+            await self._charge(FRAME_S * (1 + messages) + len(data) * BYTE_S)
+        return data
+
+    def _record_rtt(self) -> None:
+        """Pass on a new round-trip time, but none below the kernel's, because that would stop all growth for good.
+
+        py-libp2p attributes a response to the latest ping, although it may belong to an earlier one.
+        """
+        if (rtt_s := self.rtt_s) != self._recorded_rtt_s:
+            self._recorded_rtt_s = rtt_s
+            self._windows.record_rtt(max(rtt_s, read_tcp_rtt_s_min(self._muxed) or 0.0))
+
+    async def _charge(self, cost_s: float) -> None:
+        if wait_s := self._throttle.charge(self._peer, cost_s, trio.current_time()):
+            await trio.sleep(wait_s)
+
+    async def _write_frame(self, data: bytes) -> None:
+        """Write the whole frame, even if the task is cancelled.
+
+        Noise numbers its records, so a partly sent record makes the peer close the connection. A timeout on one stream
+        would then break all the others.
+        """
+        async with self._muxed._write_lock:
+            if self._aborted:
+                raise ConnectionClosedError(_ABORTED)
+            if data is _PING:
+                patch(self._muxed, _ping_sent_time=trio.current_time())  # py-libp2p measures the RTT from this.
+            with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
+                self._write_scope = scope
+                await self._muxed.secured_conn.write(data)
+                self.sent_bytes += len(data)
+            if scope.cancelled_caught:
+                reason = _ABORTED if self._aborted else "write timed out: the peer is not reading"
+                self.abort()
+                raise ConnectionClosedError(reason)
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def _close(self) -> None:
+        """Close with a timeout. Closing a circuit writes to the relay's connection, which may also be stalled."""
+        with trio.CancelScope(deadline=trio.current_time() + CLOSE_TIMEOUT_S, shield=True):
+            await self._close_session()
+
+
+class _ReadAhead:
+    """Reads several records with one `recv`. Otherwise each record and its length take one each."""
+
+    def __init__(self, read: Callable[[int | None], Awaitable[bytes]], is_enabled: Callable[[], bool]) -> None:
+        self._read = read
+        self._is_enabled = is_enabled
+        self._data = b""
+        self._position = 0
+
+    async def read(self, n: int | None = None) -> bytes:
+        """Return up to `n` bytes, or no bytes at EOF."""
+        if self._position == len(self._data):
+            if not n or not self._is_enabled():
+                return await self._read(n)
+            self._data, self._position = await self._read(READ_AHEAD_BYTES), 0
+        data = self._data[self._position : None if n is None else self._position + n]
+        self._position += len(data)
+        if self._position == len(self._data):
+            self._data, self._position = b"", 0  # an idle connection holds no memory
+        return data
+
+
+BufferCheck = Callable[[int, int], bool]
+
+
+class _Buffer(bytearray):
+    """The unread bytes of one stream."""
+
+    __slots__ = ("check", "siblings")
+
+    def __init__(self, check: BufferCheck, siblings: "_Buffers") -> None:
+        super().__init__()
+        self.check = check
+        self.siblings = siblings
+
+    def extend(self, data: Any, /) -> None:
+        """Append `data` if the buffer limits allow it."""
+        if self.check(len(self) + len(data), sum(map(len, self.siblings.values())) + len(data)):
+            super().extend(data)
+
+
+class _Buffers(dict[int, bytearray]):
+    """The buffers by stream ID. Replaces each plain bytearray that py-libp2p inserts with a `_Buffer`."""
+
+    def __init__(self, check: BufferCheck) -> None:
+        super().__init__()
+        self._check = check
+
+    def __setitem__(self, stream: int, buffer: bytearray, /) -> None:
+        super().__setitem__(stream, _Buffer(self._check, self))

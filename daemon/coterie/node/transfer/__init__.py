@@ -1,0 +1,1 @@
+"""Transfers blobs between members, within the disk quota of each."""

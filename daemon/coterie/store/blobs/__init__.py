@@ -1,6 +1,0 @@
-"""Content-addressed blob storage, as plain files or compressed. Retention policy is decided elsewhere."""
-
-from coterie.store.blobs.blob_store import BlobStore
-from coterie.store.blobs.file_blobs import FileBlobs
-
-__all__ = ["BlobStore", "FileBlobs"]
