@@ -11,10 +11,10 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main, percentile
-from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.credentials.tokens import Token
+from coterie.forge.discovery.scanner import RepositoryScanner
 from coterie.forge.hosts import parse_host
-from coterie.forge.scanner import RepositoryScanner
-from coterie.forge.tokens import Token
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 

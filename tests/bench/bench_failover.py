@@ -22,7 +22,7 @@ from coterie.app.testnet.processes import find_process, start_daemon
 from coterie.app.testnet.state import PeerState, TestnetState
 from coterie_protocols.errors import UserError
 from coterie_protocols.presence.announcer import HEARTBEATS_PER_LEASE
-from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
+from coterie_protocols.scheduling.claims.leases import OBSERVER_LEASE_FACTOR
 
 ROUNDS = {Effort.QUICK: 1, Effort.NORMAL: 10, Effort.LONG: 20}
 PEERS = 3

@@ -11,7 +11,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 
 ROUNDS = {Effort.QUICK: 3, Effort.NORMAL: 7, Effort.LONG: 25}
 GOALS_MS = {1_000: 100.0, 10_000: 1_000.0}

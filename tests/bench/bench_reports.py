@@ -18,7 +18,7 @@ from bench.figures import Effort, Figure, main
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.reports.search import ReportSearch
 from coterie.actions.sandbox.workspace import Workspace, make_workspace
-from coterie_protocols.scheduling.step_records import JobSteps, encode_steps
+from coterie_protocols.scheduling.tasks.step_records import JobSteps, encode_steps
 
 COUNT: Final = 100_000
 FILES_PER_DIRECTORY: Final = 20

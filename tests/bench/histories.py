@@ -10,7 +10,7 @@ from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry
 from coterie_protocols.clock.ops import Claim, Done, Op, RunId, Submit, TaskSpec
 from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 
 AUTHORS: Final = 10
 RUNS_AT_ONCE: Final = 12

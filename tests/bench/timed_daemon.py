@@ -28,7 +28,7 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Submit
 from coterie_protocols.effects import Broadcast, Effect, Send, StartTask
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.stimuli import FrameReceived, Instant, PeerConnected, Stimulus, TaskResult
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import Events, SyncRequest

@@ -8,12 +8,12 @@ from typing import Any, cast
 from conformance.act_runner import run_case
 from conformance.shared_data import CONFORMANCE_DIR
 from coterie_protocols.workflow import expressions
-from coterie_protocols.workflow.calls import CALL_DEPTH_MAX
 from coterie_protocols.workflow.expressions.parser import HOST_FUNCTIONS
 from coterie_protocols.workflow.model import Json, Problem
-from coterie_protocols.workflow.parser import JobFile
-from coterie_protocols.workflow.plan import UnplannableWorkflow, read_workflow
-from coterie_protocols.workflow.yaml_reader import DEPTH_MAX
+from coterie_protocols.workflow.planning.calls import CALL_DEPTH_MAX
+from coterie_protocols.workflow.planning.plan import UnplannableWorkflow, read_workflow
+from coterie_protocols.workflow.syntax.parser import JobFile
+from coterie_protocols.workflow.syntax.yaml_reader import DEPTH_MAX
 
 
 def evaluate(expression: str, contexts: Mapping[str, Json]) -> Json:

@@ -8,7 +8,7 @@ import pytest
 
 from conformance.adapter import parse
 from conformance.shared_data import CONFORMANCE_DIR, list_data_files, needs_shared_data
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 pytestmark = needs_shared_data
 

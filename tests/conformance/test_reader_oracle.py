@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from conformance.adapter import parse
 from conformance.oracle import Oracle, oracle
-from coterie_protocols.workflow.file_shapes import EVENTS, JOB, WORKFLOW
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.shapes import Shape
+from coterie_protocols.workflow.syntax.file_shapes import EVENTS, JOB, WORKFLOW
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.syntax.shapes import Shape
 
 __all__ = ["oracle"]
 

@@ -5,8 +5,8 @@ from typing import Any, cast
 import pytest
 
 from conformance.shared_data import CONFORMANCE_DIR, load_json, needs_shared_data
-from coterie_protocols.scheduling.cron import FORMAT_PROBLEM, check_schedule, find_next_time, is_too_frequent
-from coterie_protocols.workflow.filter_pattern import find_ignoring_pattern, find_including_pattern
+from coterie_protocols.scheduling.triggers.cron import FORMAT_PROBLEM, check_schedule, find_next_time, is_too_frequent
+from coterie_protocols.workflow.events.filter_pattern import find_ignoring_pattern, find_including_pattern
 
 pytestmark = needs_shared_data
 

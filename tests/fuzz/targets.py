@@ -24,7 +24,7 @@ from coterie_protocols.membership.invitation import (
     invitation_from_text_untrusted,
     invitation_to_text,
 )
-from coterie_protocols.scheduling.step_records import (
+from coterie_protocols.scheduling.tasks.step_records import (
     Annotation,
     JobSteps,
     StepRecord,
@@ -44,12 +44,12 @@ from coterie_protocols.sync.requests import (
     decode_request_untrusted,
     encode_request,
 )
-from coterie_protocols.workflow.registration import (
+from coterie_protocols.workflow.blobs.registration import (
     RegisteredWorkflow,
     decode_registration_untrusted,
     encode_registration,
 )
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
 
 VECTORS = Path(coterie_protocols.__file__).parent / "vectors"
 SIGNER = SigningKey(bytes(32))

@@ -28,11 +28,11 @@ from coterie.features.relay.git.lfs_relay import parse_batch_request
 from coterie.features.relay.git.ref_names import is_valid_ref
 from coterie.features.relay.grant import Grant, RelayError
 from coterie.features.relay.ref_rules import RefRules
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import parse_host
-from coterie.forge.tokens import Token
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.token_permissions import READ_ALL
+from coterie_protocols.workflow.authority.token_permissions import READ_ALL
 from fuzz.run import mutate
 from support.nightly import mark_nightly
 

@@ -5,14 +5,14 @@ from collections.abc import Callable
 from typing import Final
 
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.workflow.action_file import read_action_untrusted
-from coterie_protocols.workflow.calls import find_called_workflows
-from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.expressions import ExpressionError, evaluate, evaluate_template
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.calls import find_called_workflows
+from coterie_protocols.workflow.planning.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.syntax.action_file import read_action_untrusted
 
 WORKFLOW: Final = """
 on:

@@ -31,7 +31,7 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.encoding import Cid, Value, blob_cid_from_digest, encode, encode_link
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 
 PLAN = blob_cid_from_digest(bytes(32))
 NEVER_MS = 2**50

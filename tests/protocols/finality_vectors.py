@@ -28,7 +28,7 @@ from coterie_protocols.clock.ops import RULES_V3, Cancel, Remove, Status, TaskSp
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteRequest
-from coterie_protocols.workflow.call_tasks import qualify_tasks, split_call
+from coterie_protocols.workflow.planning.call_tasks import qualify_tasks, split_call
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, release, run_of, spec, submit
 
 Json = dict[str, Any]

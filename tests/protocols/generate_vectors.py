@@ -63,7 +63,7 @@ from coterie_protocols.sync.messages import (
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange, sign_peer_record
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, encode_request
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, seal
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, seal
 from protocols.assignment_vectors import vectors as assignment_vectors
 from protocols.builders import (
     EventBuilder,

@@ -4,12 +4,12 @@ import json
 from typing import Final
 
 from coterie_protocols.clock.ops import ConcurrencyGroup, Placement, TaskSpec
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.static_contexts import build_static_github_context
+from coterie_protocols.workflow.planning.task_specs import build_task_specs
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import build_static_github_context
-from coterie_protocols.workflow.task_specs import build_task_specs
 
 FILE: Final = ".github/workflows/ci.yml"
 WORKFLOW: Final = """\

@@ -20,7 +20,7 @@ from coterie_protocols.effects import Aliases
 from coterie_protocols.encoding import Cid, compute_event_cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.stimuli import FrameReceived, GossipReceived, Stimulus
 from coterie_protocols.sync.message_encoding import (
     decode_announcement_untrusted,

@@ -10,7 +10,7 @@ from coterie_protocols.effects import Effect, ReplaceLog, Save
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.task import Order
+from coterie_protocols.scheduling.tasks.task import Order
 from coterie_protocols.stimuli import DeadlineReached, FrameReceived, GossipReceived, Instant, Stimulus
 from simulation.finality import FinalityChecker
 from simulation.machine import Machine, WatchedReplica

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import ConcurrencyGroup, Submit, TaskSpec
 from coterie_protocols.encoding import Cid
-from coterie_protocols.workflow.call_tasks import split_call
+from coterie_protocols.workflow.planning.call_tasks import split_call
 from simulation.end import check_final_state
 from simulation.runner import Work
 from simulation.scenario import FAULT_PERIOD_S, random_faults

@@ -5,7 +5,7 @@ from random import Random
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.encoding import Cid, compute_event_cid
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
 from simulation.checkers import require, require_none
 from simulation.machine import Machine

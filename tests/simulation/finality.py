@@ -10,7 +10,7 @@ from coterie_protocols.effects import Effect, Save, StartTask, StopTask, ViewCha
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import NeedResult
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from simulation.runner import KILL_S_MAX, Attempt, Journal
 
 

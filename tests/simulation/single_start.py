@@ -13,7 +13,7 @@ from coterie_protocols.effects import Effect, Save, StartTask, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.open_tasks import TaskKey
+from coterie_protocols.scheduling.claims.open_tasks import TaskKey
 from coterie_protocols.stimuli import ShutdownStarted, Stimulus, TaskEnded
 
 

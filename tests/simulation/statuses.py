@@ -14,7 +14,7 @@ from coterie.cluster.repository_records import save_repository, update_notes
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import JobStepsView, RunView
-from coterie.forge.api import REQUEST_S_MAX, GitHubApi
+from coterie.forge.client.api import REQUEST_S_MAX, GitHubApi
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.duties import RepositoryDuty
@@ -25,8 +25,8 @@ from coterie.node.peer.peer import Peer
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.scheduling.repositories import Repository, build_topic
-from coterie_protocols.scheduling.reruns import get_next_attempt
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.reruns import get_next_attempt
+from coterie_protocols.scheduling.runs.run import Run
 from simulation.checkers import CheckFailed
 from simulation.faults import Fault, Partition
 from simulation.machine import Machine

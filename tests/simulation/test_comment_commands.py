@@ -16,8 +16,8 @@ from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.node.interface import Node
 from coterie_protocols.clock.people import Person
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
 from simulation.checkers import CheckFailed, require
 from simulation.delivery.daemon import POLL_INTERVAL_S
 from simulation.delivery.forge import URL, Outage

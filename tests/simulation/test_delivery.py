@@ -12,20 +12,20 @@ from typing import Final
 import pytest
 import trio
 
-from coterie.cli.workflow.status import has_yielded
+from coterie.cli.runs.status import has_yielded
 from coterie.cluster.runs.approvals import decide_approvals
+from coterie.forge.events.fork_approvals import find_request
+from coterie.forge.events.pull_requests import PullRequestSync
 from coterie.forge.repositories import recorder
-from coterie.forge.repositories.fork_approvals import find_request
-from coterie.forge.repositories.pull_requests import PullRequestSync
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.node.peer import event_streams
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.errors import TryLater
-from coterie_protocols.replica import partial_snapshots, pruning
+from coterie_protocols.replica.history import partial_snapshots, pruning
 from coterie_protocols.replica.queries.transitions import TransitionQueries
-from coterie_protocols.scheduling import proposals
-from coterie_protocols.scheduling.chains import ChainIndex
-from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S, EXTENSIONS_MAX, ConfirmationGate
+from coterie_protocols.scheduling.finality import proposals
+from coterie_protocols.scheduling.finality.chains import ChainIndex
+from coterie_protocols.scheduling.finality.confirmations import CONFIRMATION_WAIT_S, EXTENSIONS_MAX, ConfirmationGate
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from simulation.checkers import CheckFailed

@@ -3,10 +3,11 @@
 import pytest
 import trio
 
-from coterie.forge.repositories import forge_queries, releases
+from coterie.forge.events import releases
+from coterie.forge.repositories import forge_queries
 from coterie.forge.repositories.git import GitReadError
-from coterie_protocols.replica import partial_snapshots
-from coterie_protocols.replica.state_transfer import StateTransfer
+from coterie_protocols.replica.history import partial_snapshots
+from coterie_protocols.replica.history.state_transfer import StateTransfer
 from simulation.delivery import forge as model
 from simulation.delivery.forge import ModelForge, Outage
 from simulation.delivery.git import Mirror

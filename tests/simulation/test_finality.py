@@ -9,11 +9,11 @@ import pytest
 from coterie_protocols.clock.decisions import Decision
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.errors import NotAllowed, TryLater
-from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES
+from coterie_protocols.replica.history import partial_snapshots, pruning
+from coterie_protocols.replica.history.state_transfer import StateTransfer
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.replica.state_transfer import StateTransfer
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
 from simulation.checkers import CheckFailed
 from simulation.deployments import BUILD, DEPLOY, build_submit, simulate_deployments

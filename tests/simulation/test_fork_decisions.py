@@ -18,7 +18,7 @@ from coterie.node.peer.running_tasks import RunningTasks
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling.approval import APPROVAL_JOB
+from coterie_protocols.scheduling.authority.approval import APPROVAL_JOB
 from coterie_protocols.stimuli import TaskResult
 from simulation.checkers import CheckFailed, require_none
 from simulation.delivery.forge import FORK, MAIN

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, TaskSpec, TriggerKey
-from coterie_protocols.workflow.call_tasks import split_call
+from coterie_protocols.workflow.planning.call_tasks import split_call
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, Partition
 from simulation.runner import Work

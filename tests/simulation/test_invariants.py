@@ -8,10 +8,10 @@ import pytest
 from coterie.cluster.tasks.fencing import WorkerFence
 from coterie_protocols.replica.finality.voter_selection import VoterSelection
 from coterie_protocols.replica.queries.finality import FinalityQueries
-from coterie_protocols.scheduling.held_claims import HeldClaims
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.claims.held_claims import HeldClaims
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
-from coterie_protocols.scheduling.task_inputs import InputHasher
+from coterie_protocols.scheduling.tasks.task_inputs import InputHasher
 from simulation import test_finality as scenarios
 from simulation.checkers import CheckFailed
 from simulation.deployments import BUILD
@@ -63,7 +63,7 @@ def test_2_fails_if_a_finished_task_is_started_again(monkeypatch: pytest.MonkeyP
 
 
 def test_3_fails_if_an_older_run_may_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie_protocols.scheduling.proposals._supersedes", lambda *_: False)
+    monkeypatch.setattr("coterie_protocols.scheduling.finality.proposals._supersedes", lambda *_: False)
     expect_violation("3: .* the older run started", scenarios.test_an_older_run_does_not_deploy_after_a_newer_one)
 
 

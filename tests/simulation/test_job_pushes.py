@@ -8,7 +8,8 @@ import trio
 from coterie.features.migration.handover import Handover
 from coterie.features.relay import loops
 from coterie.features.relay.grant import RelayError
-from coterie.forge.repositories import job_pushes, repository_sync
+from coterie.forge.events import job_pushes
+from coterie.forge.repositories import repository_sync
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.system.wall_clock import format_rfc3339
 from simulation.checkers import CheckFailed

@@ -9,7 +9,7 @@ import pytest
 
 from coterie.node.peer import event_streams
 from coterie_protocols.clock.ops import Register
-from coterie_protocols.replica import partial_snapshots
+from coterie_protocols.replica.history import partial_snapshots
 from simulation.checkers import require
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, MessageLoss

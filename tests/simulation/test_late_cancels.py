@@ -10,8 +10,8 @@ import pytest
 
 from coterie_protocols.clock.decisions import Discard
 from coterie_protocols.clock.ops import TaskSpec
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.call_tasks import split_call
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.planning.call_tasks import split_call
 from simulation.deployments import build_submit
 from simulation.end import check_final_state
 from simulation.faults import Slow

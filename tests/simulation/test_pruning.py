@@ -9,7 +9,7 @@ import pytest
 
 from coterie_protocols.clock import horizon_parts
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.replica import pruning
+from coterie_protocols.replica.history import pruning
 from simulation.checkers import require
 from simulation.faults import Crash, Fault, MessageLoss, Partition
 from simulation.runner import Work

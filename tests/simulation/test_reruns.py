@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.ops import Rerun, TaskSpec
-from coterie_protocols.scheduling.reruns import build_rerun_specs, get_next_attempt, get_reused_results
+from coterie_protocols.scheduling.runs.reruns import build_rerun_specs, get_next_attempt, get_reused_results
 from simulation.end import check_final_state
 from simulation.faults import Crash, Duplicate, MessageLoss
 from simulation.runner import Work

@@ -14,9 +14,9 @@ from coterie_protocols.clock.ops import Cache, Rerun, RunFacts, RunId, Submit, T
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.scheduling import reuse
-from coterie_protocols.scheduling.reruns import to_task_result
-from coterie_protocols.scheduling.reuse import Demand, digest_cache
+from coterie_protocols.scheduling.runs import reuse
+from coterie_protocols.scheduling.runs.reruns import to_task_result
+from coterie_protocols.scheduling.runs.reuse import Demand, digest_cache
 from coterie_protocols.stimuli import TaskResult
 from simulation import machine as machine_module
 from simulation.checkers import CheckFailed, require

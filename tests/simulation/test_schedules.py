@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from coterie_protocols.clock.ops import MissedRunPolicy, Register, TriggerKey, Unregister
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from simulation.checkers import require
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, MessageLoss, Partition, Restart, Skew

@@ -9,10 +9,10 @@ import pytest
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.presence.router import Router
 from coterie_protocols.replica.offer_acks import OfferAcks
-from coterie_protocols.scheduling.candidates import Candidates
-from coterie_protocols.scheduling.claim_acks import AwaitedAcks
-from coterie_protocols.scheduling.held_claims import HeldClaims
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.claims.candidates import Candidates
+from coterie_protocols.scheduling.claims.claim_acks import AwaitedAcks
+from coterie_protocols.scheduling.claims.held_claims import HeldClaims
+from coterie_protocols.scheduling.runs.run import Run
 from simulation.checkers import CheckFailed
 from simulation.deployments import CLEANUP, build_submit
 from simulation.faults import Fault, Partition, Slow

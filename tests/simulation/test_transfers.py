@@ -183,7 +183,7 @@ def test_jobs_wait_only_for_the_results_that_they_read(
 
 
 def test_placement_examines_a_limited_number_of_files(passes_files: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie_protocols.scheduling.run_files.EXAMINED_FILES_MAX", 1)  # the artifact comes first
+    monkeypatch.setattr("coterie_protocols.scheduling.runs.run_files.EXAMINED_FILES_MAX", 1)  # the artifact comes first
     members, reads = (
         [Member("founder", slots=1, labels=SERVER), Member("laptop")],
         (ExpectedRead("test", "cache", "key"),),

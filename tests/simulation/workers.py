@@ -12,7 +12,7 @@ from coterie.node.peer.peer import Peer
 from coterie.node.peer.worker_tasks import INPUT
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task
+from coterie_protocols.scheduling.claims.workers import TASK_EVENT, build_worker_task
 from simulation.checkers import require
 from simulation.machine import Machine
 from simulation.swarm import Swarm

@@ -14,8 +14,8 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.workflow import matrix_jobs
-from coterie_protocols.workflow.call_tasks import add_locks, qualify_tasks, split_call
+from coterie_protocols.workflow.planning import matrix_jobs
+from coterie_protocols.workflow.planning.call_tasks import add_locks, qualify_tasks, split_call
 
 LABELS: Final = ("linux", "arm", "gpu")
 PRIORITIES: Final = (1.0, 2.0, 3.0, 3.0, 3.0, 6.0)

@@ -23,7 +23,7 @@ from coterie.client.debugging import DebugClient
 from coterie.formats.debug_protocol import Data, DebugChannel, Request, touches_job
 from coterie.node.ports.debugger import PausedJob, PauseRules
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import CLAIM, RUN, SHORT_GRACE, WAIT_S_MAX, MemoryLog
 

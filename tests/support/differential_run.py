@@ -28,7 +28,7 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.views import RunView
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.scheduling.run_tasks import get_effective_status
+from coterie_protocols.scheduling.runs.run_tasks import get_effective_status
 from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.service_harness import ServiceHarness

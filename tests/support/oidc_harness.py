@@ -32,7 +32,7 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from coterie_protocols.scheduling.repositories import INDEX_TOPIC, Repository, build_topic, repository_to_notes
-from coterie_protocols.workflow.environment_rules import Rules
+from coterie_protocols.workflow.authority.environment_rules import Rules
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 ISSUER = "https://ci.example.org"

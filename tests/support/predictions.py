@@ -10,7 +10,7 @@ from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import make_single_job_workflow
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from coterie.forge.hosts import parse_host
-from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL
 from support.git_repository import WorkTree
 from support.gitea import ADMIN, ORGANIZATION, GiteaServer
 from support.relay_harness import WORKFLOW, RelayedJob, open_relayed_job

@@ -20,14 +20,14 @@ from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.grant import Grant
 from coterie.features.relay.job_quota import JobQuota
 from coterie.features.relay.ref_rules import RefRules
-from coterie.forge.api import REQUEST_S_MAX
+from coterie.forge.client.api import REQUEST_S_MAX
+from coterie.forge.client.write_budget import WriteBudget
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
-from coterie.forge.tokens import Token
-from coterie.forge.write_budget import WriteBudget
 from coterie.node.ports.relay import JobToken
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.git_repository import ENVIRON
 

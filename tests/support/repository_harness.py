@@ -15,7 +15,7 @@ from coterie.forge.sync.lister import ListRepositories
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from simulation.launcher import do_nothing
 from support.local_singleton_tasks import LocalSingletonTasks

@@ -25,12 +25,12 @@ from coterie_protocols.encoding import Cid, compute_event_cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.results import NeedResult
-from coterie_protocols.scheduling.reuse import Candidate
+from coterie_protocols.scheduling.runs.reuse import Candidate
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.deferred_jobs import plan_call
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.deferred_jobs import plan_call
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import (
     NO_SERVICES,

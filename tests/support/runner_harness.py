@@ -21,9 +21,9 @@ from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 RUN = RunId("bafyreirun")

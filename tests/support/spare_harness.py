@@ -10,8 +10,8 @@ from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie.actions.sandbox.isolation.strict import StrictSettings
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
-from coterie_protocols.scheduling.step_records import decode_steps_untrusted
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.scheduling.tasks.step_records import decode_steps_untrusted
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 

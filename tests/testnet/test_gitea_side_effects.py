@@ -8,8 +8,9 @@ import trio
 from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.cluster.workflow_modes import write_modes
-from coterie.forge.api import PAGE_ITEMS
-from coterie.forge.repositories import forge_queries, job_pushes
+from coterie.forge.client.api import PAGE_ITEMS
+from coterie.forge.events import job_pushes
+from coterie.forge.repositories import forge_queries
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until
 from support.relay_comparison import open_gitea_job

@@ -7,7 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from coterie.cluster.requests import PathText, StepId
 from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.ops import LABELS_MAX, REASON_CHARS_MAX, Role
-from coterie_protocols.scheduling.approval import APPROVERS_MAX
+from coterie_protocols.scheduling.authority.approval import APPROVERS_MAX
 
 USES_MAX = 1_000_000
 VALID_S_MAX = 366 * 86_400.0

@@ -47,8 +47,8 @@ from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.features.host import Extensions, FeatureHost
-from coterie.forge.app_key import AppKey, read_app_key
-from coterie.forge.app_key_sharing import AppKeySharing, find_given_key
+from coterie.forge.credentials.app_key import AppKey, read_app_key
+from coterie.forge.credentials.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.status import ForgeStatus

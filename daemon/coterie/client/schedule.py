@@ -77,7 +77,7 @@ def _parse_strings(argument: str, value: object, expected: str) -> tuple[str, ..
 
 def _normalize_cron(cron: str) -> list[str]:
     """Split an expression into fields, and translate crontab(5) forms that GitHub's syntax lacks."""
-    from coterie_protocols.scheduling.cron import CRON_ALIASES
+    from coterie_protocols.scheduling.triggers.cron import CRON_ALIASES
 
     fields = CRON_ALIASES.get(cron.strip().lower(), cron).split()
     if len(fields) == len(CRON_FIELDS):
@@ -94,7 +94,7 @@ def _replace_weekday_seven(item: str) -> str:
 
 
 def _parse_crons(value: object) -> tuple[str, ...]:
-    from coterie_protocols.scheduling.cron import check_schedule
+    from coterie_protocols.scheduling.triggers.cron import check_schedule
 
     expressions = _parse_strings("cron", value, f"a cron expression: {CRON_EXAMPLE}")
     if not expressions:
@@ -115,7 +115,7 @@ def _parse_crons(value: object) -> tuple[str, ...]:
 
 
 def _parse_timezone(value: object) -> str:
-    from coterie_protocols.scheduling.cron import check_schedule
+    from coterie_protocols.scheduling.triggers.cron import check_schedule
 
     name = str(value)
     if not name or (isinstance(value, str) and not check_schedule("* * * * *", name)):

@@ -63,12 +63,12 @@ from coterie_protocols.errors import (
     suggest_names,
 )
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
+from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES
 from coterie_protocols.results import escape_cancel_reason
-from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.workers import is_for_workers, is_user_task
+from coterie_protocols.scheduling.claims.workers import is_for_workers, is_user_task
+from coterie_protocols.scheduling.runs.run import Run, RunStatus
 from coterie_protocols.sync.messages import PACKED_TREES_VERSION
 
 CANDIDATES_SHOWN_MAX: Final = 5

@@ -21,7 +21,7 @@ from coterie.node.network.report import NetworkReport
 from coterie.node.network.verdict import Verdict, build_verdict, find_limited_relays
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 
 CLOCK_SKEW_WARN_S: Final = SKEW_TOLERANCE_MS / 1000
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""

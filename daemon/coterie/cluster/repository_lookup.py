@@ -4,8 +4,8 @@ from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
+from coterie_protocols.scheduling.authority.trust import is_dependabot_branch
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 

@@ -14,8 +14,8 @@ from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
 from coterie_protocols.clock.submission import RERUN_JOBS_MAX
 from coterie_protocols.names import PAUSE_S_MAX
-from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
-from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
+from coterie_protocols.workflow.blobs.document_values import TEXT_CHARS_MAX
+from coterie_protocols.workflow.planning.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 GIT_FACTS_MAX: Final = 16

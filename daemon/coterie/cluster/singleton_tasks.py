@@ -26,9 +26,9 @@ from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.assignment import rank
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workers import SINGLETON_TAG_PREFIX, TASK_EVENT, build_worker_task
+from coterie_protocols.scheduling.claims.assignment import rank
+from coterie_protocols.scheduling.claims.workers import SINGLETON_TAG_PREFIX, TASK_EVENT, build_worker_task
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import TaskResult
 
 STAGGER_S: Final = 0.5

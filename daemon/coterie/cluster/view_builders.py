@@ -37,11 +37,11 @@ from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
-from coterie_protocols.scheduling.reruns import get_run_attempt
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import TaskView
-from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
+from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.runs.reruns import get_run_attempt
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import TaskView
 from coterie_protocols.sync.messages import DISK
 
 HEADS_SHOWN_MAX: Final = 64

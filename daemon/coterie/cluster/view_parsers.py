@@ -5,7 +5,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coterie.cluster.views import JobStepsView, JobTestsView, JobView, ObstacleView, RunView, StepView
-from coterie_protocols.scheduling.step_records import Annotation, FailedTest, LineRange
+from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest, LineRange
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

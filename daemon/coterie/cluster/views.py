@@ -11,9 +11,9 @@ from coterie_protocols.clock.ops import Status
 from coterie_protocols.names import RUN_CHARS_SHOWN as RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.finality import Finality
 from coterie_protocols.results import get_conclusion, is_failed_job
-from coterie_protocols.scheduling.run import RunStatus
-from coterie_protocols.scheduling.run_summary import Conclusion
-from coterie_protocols.scheduling.step_records import Annotation, FailedTest, LineRange
+from coterie_protocols.scheduling.runs.run import RunStatus
+from coterie_protocols.scheduling.runs.run_summary import Conclusion
+from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest, LineRange
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
 AttemptStatus = Literal["running", "released", "lost"] | Status

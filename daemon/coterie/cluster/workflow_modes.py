@@ -8,7 +8,7 @@ from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.node.interface import Node
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.scheduling.repositories import build_topic
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 Mode = Literal["run", "moved", "shadow", "off"]

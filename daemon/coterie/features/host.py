@@ -20,7 +20,7 @@ from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.features import iter_features, load_target
-from coterie.forge.app_key import AppKey
+from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.reporting.reporter import CommentUpdater
 from coterie.forge.sync.service import RepositoryService
 from coterie.node.interface import Node

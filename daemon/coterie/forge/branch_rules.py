@@ -9,9 +9,9 @@ from math import inf
 from typing import Any, Final, Literal
 from urllib.parse import quote
 
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.gitea_patterns import matches_glob
-from coterie.forge.responses import ApiError, is_denied
 
 ACTIONS_APP: Final = "github-actions"
 """The slug of the App that provides the checks of GitHub Actions. Its ID differs between servers."""

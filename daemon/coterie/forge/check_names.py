@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
-from coterie_protocols.workflow.node_values import get_fields
-from coterie_protocols.workflow.yaml_nodes import Scalar
-from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
+from coterie_protocols.workflow.syntax.node_values import get_fields
+from coterie_protocols.workflow.syntax.yaml_nodes import Scalar
+from coterie_protocols.workflow.syntax.yaml_reader import read_yaml_untrusted
 
 NAME_CHARS_MAX: Final = 200
 UNNAMED: Final = " "

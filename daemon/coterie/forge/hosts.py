@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
-from coterie.forge.responses import ForgeUnreachable
+from coterie.forge.client.responses import ForgeUnreachable
 from coterie.formats.secret_url import redact_user_info
 from coterie_protocols.errors import UserError
 

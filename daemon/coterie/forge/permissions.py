@@ -6,10 +6,10 @@ from typing import Any, Final, Literal, NamedTuple
 
 import structlog
 
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ApiResponse, is_denied
+from coterie.forge.discovery.rest_source import NOT_FOUND
 from coterie.forge.hosts import GITHUB, Host
-from coterie.forge.responses import ApiError, ApiResponse, is_denied
-from coterie.forge.rest_source import NOT_FOUND
 from coterie_protocols.clock.people import ACCOUNT_NAME, Person, format_team_approver
 from coterie_protocols.errors import NotFound, UserError
 

@@ -4,9 +4,9 @@ Source: "Sharing actions and workflows with your organization" in GitHub's docum
 """
 
 from coterie.actions.runner.actions.action_sources import PrivateRemote
-from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError, is_denied
-from coterie.forge.tokens import build_git_authorization
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
+from coterie.forge.credentials.tokens import build_git_authorization
 from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.repositories import Repository
 

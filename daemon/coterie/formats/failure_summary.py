@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from coterie_protocols.scheduling.step_records import Annotation, FailedTest
+    from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest
 
 LINES_MAX: Final = 2_000
 """How many of a step's last lines are searched."""

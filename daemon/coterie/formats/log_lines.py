@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 if TYPE_CHECKING:
-    from coterie_protocols.scheduling.step_records import LineRange
+    from coterie_protocols.scheduling.tasks.step_records import LineRange
 
 TIMESTAMP_CHARS: Final = len("2026-11-21T14:31:00.123Z ")
 GROUP: Final = "##[group]"

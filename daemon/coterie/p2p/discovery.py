@@ -8,16 +8,16 @@ from typing import Any, Final
 
 import trio
 
-from coterie.forge.api import http_client
+from coterie.forge.client.api import http_client
+from coterie.forge.client.rate_limits import RESERVED_FRACTION
+from coterie.forge.discovery.survey import Survey, SurveyedWorkflow, fetch_token_owner
 from coterie.forge.hosts import parse_owner
-from coterie.forge.rate_limits import RESERVED_FRACTION
-from coterie.forge.survey import Survey, SurveyedWorkflow, fetch_token_owner
 from coterie.p2p.discovered_runs import RunOutcome, start_run
 from coterie.p2p.discovered_runs import WorkflowDiscovery as WorkflowDiscovery
 from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import InvalidWorkflow, UserError
-from coterie_protocols.workflow.tags import read_tags_untrusted
+from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
 
 INTERVAL_S: Final = 300.0
 

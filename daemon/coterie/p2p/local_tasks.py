@@ -11,8 +11,8 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Cancel, Claim, Done, Release, RunId, Status, Submit, TaskSpec, TriggerKey
 from coterie_protocols.errors import NotFound
 from coterie_protocols.priority_queue import WorkflowPriorityQueue
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.scheduling.state import State
 
 TASK: Final = "task"

@@ -8,7 +8,7 @@ from typing import Any
 from coterie.p2p.clock import to_canonical_json
 from coterie.p2p.keywords import accept_aliases
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.assignment import combine_hashes, compute_distance, rank
+from coterie_protocols.scheduling.claims.assignment import combine_hashes, compute_distance, rank
 
 
 def hamming_distance(a: str | bytes | int, b: str | bytes | int) -> int:

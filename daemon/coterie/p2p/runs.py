@@ -14,9 +14,9 @@ from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, ensure_workflow_
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.results import is_failed_job
-from coterie_protocols.scheduling.workers import TASK_EVENT
+from coterie_protocols.scheduling.claims.workers import TASK_EVENT
 from coterie_protocols.workflow.expressions.values import fold_case
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 LISTED_MAX: Final = 1000
 

@@ -19,7 +19,7 @@ from coterie.p2p.shared_tasks import CombinedTasks
 from coterie.p2p.tasks import WorkerTask
 from coterie.p2p.workflows import normalize_tags
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.workflow.tags import choose_route
+from coterie_protocols.workflow.syntax.tags import choose_route
 
 TAG: Final = "p2p-task"
 """Tag of the worker tasks submitted through a scheduler."""

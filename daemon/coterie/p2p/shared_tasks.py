@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.client.calls.connection import RequestRejected, build_no_job_access_error
 from coterie.formats.documents import TaskDocument

@@ -115,7 +115,7 @@ def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
 def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> None:
     """Show where a workflow with these tags would run."""
     from coterie.p2p.workflows import normalize_tags
-    from coterie_protocols.workflow.tags import choose_route
+    from coterie_protocols.workflow.syntax.tags import choose_route
 
     route, reason = choose_route(normalize_tags([*tags, *more]))
     if as_json:

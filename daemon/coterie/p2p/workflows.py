@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from coterie.p2p.keywords import accept_aliases
 from coterie.system.input_files import read_workflow_text
-from coterie_protocols.workflow.node_values import get_fields, read_literals
-from coterie_protocols.workflow.tags import choose_route, read_tags_untrusted
-from coterie_protocols.workflow.yaml_nodes import Mapping as YamlMapping
-from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
+from coterie_protocols.workflow.syntax.node_values import get_fields, read_literals
+from coterie_protocols.workflow.syntax.tags import choose_route, read_tags_untrusted
+from coterie_protocols.workflow.syntax.yaml_nodes import Mapping as YamlMapping
+from coterie_protocols.workflow.syntax.yaml_reader import read_yaml_untrusted
 
 PATH_CHARS_MAX: Final = 4096
 

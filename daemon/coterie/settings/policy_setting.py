@@ -26,7 +26,7 @@ from coterie_protocols.policy import PATTERNS_MAX, POLICY_BYTES_MAX, Policy, pol
 from coterie_protocols.priority_queue import QUEUE_MAX
 from coterie_protocols.scheduling.settings import QUEUED_MAX
 from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
-from coterie_protocols.workflow.tags import TAGS, suggest_tag
+from coterie_protocols.workflow.syntax.tags import TAGS, suggest_tag
 
 NAME_CHARS_MAX: Final = 256
 ALLOWED_MAX: Final = 1000

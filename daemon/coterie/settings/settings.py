@@ -74,7 +74,7 @@ from coterie.system.locations import (
 from coterie.system.machine import count_cpus, get_architecture, get_default_labels, get_machine_resources
 from coterie_protocols.errors import UserError
 from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
-from coterie_protocols.workflow.tags import TAGS, strip_routing_tags
+from coterie_protocols.workflow.syntax.tags import TAGS, strip_routing_tags
 
 SLOTS_MAX: Final = ANNOUNCED_CLAIMS_MAX
 """The maximum number of slots. It is limited because each heartbeat lists the claims that it renews."""

@@ -56,7 +56,7 @@ def parse_json_file(path: Path, content: bytes) -> object:
 
 def read_workflow_bytes(path: Path) -> bytes:
     """Return the content of a workflow file. Raise UserError if it is missing or too large."""
-    from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX  # lazy: other files need no YAML
+    from coterie_protocols.workflow.syntax.yaml_text import FILE_BYTES_MAX  # lazy: other files need no YAML
 
     if path.suffix == ".py" and path.is_file():
         raise UserError(

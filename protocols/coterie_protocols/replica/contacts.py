@@ -8,10 +8,10 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.heartbeats import RenewalWatch, can_send_heartbeats, expand_heartbeat
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.replica.credentials import Credentials
-from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
-from coterie_protocols.replica.group_keys import GroupKeys
+from coterie_protocols.replica.members.credentials import Credentials
+from coterie_protocols.replica.members.duplicate_identity import DuplicateIdentityDetector
+from coterie_protocols.replica.members.group_keys import GroupKeys
 from coterie_protocols.replica.prober import Prober
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.scheduler import Scheduler

@@ -16,7 +16,7 @@ from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.blob_replication import BlobReplication
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import Touched
-from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
+from coterie_protocols.scheduling.triggers.workflow_starter import WorkflowStarter
 
 BUFFERED_EVENTS_MIN: Final = 1_000
 """The number of events that must follow an event before it is released from an incomplete response."""

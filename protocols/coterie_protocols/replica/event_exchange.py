@@ -41,7 +41,7 @@ from coterie_protocols.effects import Send, SendClockChunk, SendEvents
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
+from coterie_protocols.replica.history.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State

@@ -19,7 +19,7 @@ from coterie_protocols.errors import UnwritableEvent
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.replica.credentials import Credentials
+from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.notes import is_name_note, is_pause_note
 from coterie_protocols.scheduling.repositories import is_repository_note

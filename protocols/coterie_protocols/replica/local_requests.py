@@ -28,21 +28,21 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.drain import DrainController
 from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.finality.finalizer import Finalizer
-from coterie_protocols.replica.member_requests import MemberRequest, MemberRequests
+from coterie_protocols.replica.members.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.versions import MemberVersions
-from coterie_protocols.scheduling.approval import format_decision
-from coterie_protocols.scheduling.chains import OutdatedTransition
+from coterie_protocols.scheduling.authority.approval import format_decision
+from coterie_protocols.scheduling.authority.permissions import may_change
+from coterie_protocols.scheduling.authority.vouching import may_vouch
+from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
+from coterie_protocols.scheduling.finality.chains import OutdatedTransition
 from coterie_protocols.scheduling.notes import SIGN_OUTS_TOPIC_PREFIX, is_pause_note
-from coterie_protocols.scheduling.permissions import may_change
-from coterie_protocols.scheduling.reruns import get_reused_results
-from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
-from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.runs.reruns import get_reused_results
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.task_results import build_result_ops
-from coterie_protocols.scheduling.vouching import may_vouch
-from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
+from coterie_protocols.scheduling.tasks.task_results import build_result_ops
+from coterie_protocols.scheduling.triggers.workflow_starter import WorkflowStarter
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     DrainRequested,

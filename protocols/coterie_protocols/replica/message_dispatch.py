@@ -15,18 +15,18 @@ from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.contacts import Contacts, MemberAddresses
 from coterie_protocols.replica.decisions import Decisions
 from coterie_protocols.replica.drain import DrainController
-from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
 from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.finality.finalizer import Finalizer
-from coterie_protocols.replica.group_keys import GroupKeys
-from coterie_protocols.replica.join_checker import JoinChecker
+from coterie_protocols.replica.history.pruning import Pruner
+from coterie_protocols.replica.history.state_transfer import StateTransfer
+from coterie_protocols.replica.members.duplicate_identity import DuplicateIdentityDetector
+from coterie_protocols.replica.members.group_keys import GroupKeys
+from coterie_protocols.replica.members.join_checker import JoinChecker
+from coterie_protocols.replica.members.removal_notices import RemovalNotices
 from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.replica.prober import Prober
-from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.removal_notices import RemovalNotices
-from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import (

@@ -14,8 +14,8 @@ from coterie_protocols.effects import Send
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.router import DIRECT_ONLY_S, QUERY_INTERVAL_S, Router
-from coterie_protocols.scheduling.candidates import Candidates
-from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX
+from coterie_protocols.scheduling.claims.candidates import Candidates
+from coterie_protocols.scheduling.claims.claim_acks import ACK_WAIT_S_MAX
 from coterie_protocols.sync.messages import FINALITY_VERSION, OfferAck, OfferQuery
 
 FIRST_CONTACT_S_MAX: Final = 3.0

@@ -9,12 +9,12 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.credentials import Credentials, CredentialsSnapshot
 from coterie_protocols.replica.finality.promises import Promises
-from coterie_protocols.replica.group_keys import GroupKeys
-from coterie_protocols.replica.pruning import Pruner
+from coterie_protocols.replica.history.pruning import Pruner
+from coterie_protocols.replica.members.credentials import Credentials, CredentialsSnapshot
+from coterie_protocols.replica.members.group_keys import GroupKeys
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
+from coterie_protocols.scheduling.triggers.workflow_starter import WorkflowStarter
 from coterie_protocols.stimuli import Instant
 from coterie_protocols.sync.peer_exchange import PeerExchange
 

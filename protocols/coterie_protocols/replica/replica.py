@@ -44,27 +44,30 @@ from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.heartbeats import RenewalWatch
 from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
 from coterie_protocols.replica.contacts import Contacts, MemberAddresses
-from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.decisions import Decisions
-from coterie_protocols.replica.departures import Departures
 from coterie_protocols.replica.drain import DrainController
-from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
 from coterie_protocols.replica.event_log import EventLog, HeadMerger
 from coterie_protocols.replica.finality.finalizer import Finalizer
-from coterie_protocols.replica.group_keys import GroupKeys
-from coterie_protocols.replica.issuer_key import IssuerKey
-from coterie_protocols.replica.join_checker import JoinChecker
+from coterie_protocols.replica.history.log_replacement import LogReplacement
+from coterie_protocols.replica.history.partial_snapshots import PartialSnapshotBuilder
+from coterie_protocols.replica.history.pruning import Pruner
+from coterie_protocols.replica.history.state_transfer import StateTransfer
 from coterie_protocols.replica.local_requests import LocalRequests
-from coterie_protocols.replica.log_replacement import LogReplacement
-from coterie_protocols.replica.member_requests import MemberRequests
+from coterie_protocols.replica.members.credentials import Credentials
+from coterie_protocols.replica.members.departures import Departures
+from coterie_protocols.replica.members.duplicate_identity import DuplicateIdentityDetector
+from coterie_protocols.replica.members.group_keys import GroupKeys
+from coterie_protocols.replica.members.issuer_key import IssuerKey
+from coterie_protocols.replica.members.join_checker import JoinChecker
+from coterie_protocols.replica.members.member_requests import MemberRequests
+from coterie_protocols.replica.members.name_publisher import NamePublisher
+from coterie_protocols.replica.members.removal_notices import RemovalNotices
+from coterie_protocols.replica.members.revoked_joins import RevokedJoins
 from coterie_protocols.replica.message_dispatch import MessageDispatcher
-from coterie_protocols.replica.name_publisher import NamePublisher
 from coterie_protocols.replica.offer_acks import OfferAcks
-from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.persistence import DerivedState, Persistence
 from coterie_protocols.replica.prober import Prober
-from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.replica.queries.capacity import CapacityQueries
 from coterie_protocols.replica.queries.coterie import CoterieQueries
 from coterie_protocols.replica.queries.finality import FinalityQueries
@@ -74,17 +77,14 @@ from coterie_protocols.replica.queries.members import MemberQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.queries.transitions import TransitionQueries
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.removal_notices import RemovalNotices
-from coterie_protocols.replica.revoked_joins import RevokedJoins
 from coterie_protocols.replica.settings import ReplicaSettings
-from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.blob_replication import BlobReplication
-from coterie_protocols.scheduling.idle_runs import IdleRunCanceller
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.idle_runs import IdleRunCanceller
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.workflow_starter import TRIGGER_AGE_MS_MAX, WorkflowStarter
+from coterie_protocols.scheduling.triggers.workflow_starter import TRIGGER_AGE_MS_MAX, WorkflowStarter
 from coterie_protocols.stimuli import (
     AddressesChanged,
     ApprovalDecided,

@@ -11,9 +11,9 @@ from coterie_protocols.clock.submission import RULES_V4
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
+from coterie_protocols.scheduling.authority.vouching import may_vouch
 from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.vouching import may_vouch
 from coterie_protocols.sync.messages import (
     FINALITY_VERSION,
     PEOPLE_VERSION,

@@ -12,12 +12,12 @@ from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.scheduling.assignment import rank
-from coterie_protocols.scheduling.candidates import Candidates
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import compute_run_id
-from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.scheduling.authority.approval import get_gate
+from coterie_protocols.scheduling.claims.assignment import rank
+from coterie_protocols.scheduling.claims.candidates import Candidates
+from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.sync.messages import DISK
 
 POSSIBLE_HOLDERS_MAX: Final = 8

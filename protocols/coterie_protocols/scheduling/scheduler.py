@@ -17,22 +17,22 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.presence.router import Router
-from coterie_protocols.scheduling.approval import must_evaluate_condition
-from coterie_protocols.scheduling.candidates import Candidates
-from coterie_protocols.scheduling.claim_acks import ClaimAcknowledger
-from coterie_protocols.scheduling.claimer import Claimer
-from coterie_protocols.scheduling.confirmations import WAIT_REASON, ConfirmationGate
-from coterie_protocols.scheduling.group_watcher import GroupWatcher
-from coterie_protocols.scheduling.held_claims import HeldClaims
-from coterie_protocols.scheduling.leases import Leases
-from coterie_protocols.scheduling.open_tasks import OpenTasks, TaskKey
-from coterie_protocols.scheduling.quorum import Quorum
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.authority.approval import must_evaluate_condition
+from coterie_protocols.scheduling.claims.candidates import Candidates
+from coterie_protocols.scheduling.claims.claim_acks import ClaimAcknowledger
+from coterie_protocols.scheduling.claims.claimer import Claimer
+from coterie_protocols.scheduling.claims.held_claims import HeldClaims
+from coterie_protocols.scheduling.claims.leases import Leases
+from coterie_protocols.scheduling.claims.open_tasks import OpenTasks, TaskKey
+from coterie_protocols.scheduling.claims.workers import WorkerTaskQueues
+from coterie_protocols.scheduling.concurrency.group_watcher import GroupWatcher
+from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON, ConfirmationGate
+from coterie_protocols.scheduling.finality.quorum import Quorum
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits, SchedulerSettings
 from coterie_protocols.scheduling.state import State, Touched
-from coterie_protocols.scheduling.task import ClaimRecord, TaskView
-from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_kill_report
-from coterie_protocols.scheduling.workers import WorkerTaskQueues
+from coterie_protocols.scheduling.tasks.task import ClaimRecord, TaskView
+from coterie_protocols.scheduling.tasks.task_results import PredeterminedResults, abandon_claim, build_kill_report
 from coterie_protocols.stimuli import OfferChanged, TaskEnded
 
 

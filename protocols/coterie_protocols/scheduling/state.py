@@ -49,18 +49,18 @@ from coterie_protocols.encoding import Cid, Value, encode
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority, find_changed_permissions, resolve_authority
 from coterie_protocols.membership.entries import AuthorityOp, Member, build_rules_op, extract_authority_ops
+from coterie_protocols.scheduling.authority.permissions import RunPermissions
 from coterie_protocols.scheduling.caches import CacheIndex
-from coterie_protocols.scheduling.chains import ChainIndex, TransitionState
 from coterie_protocols.scheduling.checkpoints import CheckpointIndex
-from coterie_protocols.scheduling.first_seen import FirstSeenTracker
-from coterie_protocols.scheduling.groups import ConcurrencyGroups
-from coterie_protocols.scheduling.loaded_runs import RECENTLY_CHANGED_MAX, LoadedRuns, UnprunedCausalOrder
+from coterie_protocols.scheduling.concurrency.groups import ConcurrencyGroups
+from coterie_protocols.scheduling.finality.chains import ChainIndex, TransitionState
 from coterie_protocols.scheduling.notes import NAMES_TOPIC, NoteIndex, NoteValue
-from coterie_protocols.scheduling.permissions import RunPermissions
-from coterie_protocols.scheduling.registrations import Registration, RegistrationIndex
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import compute_run_id, get_run_id
-from coterie_protocols.scheduling.trigger_dedup import TriggerDeduplicator
+from coterie_protocols.scheduling.runs.first_seen import FirstSeenTracker
+from coterie_protocols.scheduling.runs.loaded_runs import RECENTLY_CHANGED_MAX, LoadedRuns, UnprunedCausalOrder
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_records import compute_run_id, get_run_id
+from coterie_protocols.scheduling.triggers.registrations import Registration, RegistrationIndex
+from coterie_protocols.scheduling.triggers.trigger_dedup import TriggerDeduplicator
 
 Touched = tuple[RunId, str | None]
 """A run and one of its tasks that an event may have changed. A task of None means the whole run."""

@@ -5,7 +5,7 @@ from typing import Final
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.workflow.expressions.values import ExpressionError
 from coterie_protocols.workflow.model import Position, Problem, Severity
-from coterie_protocols.workflow.yaml_nodes import Node, Scalar
+from coterie_protocols.workflow.syntax.yaml_nodes import Node, Scalar
 
 PROBLEMS_MAX: Final = 100
 """The maximum number of errors, and separately of warnings, stored per file. Further problems are only counted."""

@@ -15,7 +15,7 @@ from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
 from coterie.cluster.views import JobStepsView, StepView
 from coterie.features.agents.server import P2P_READ_ONLY_TOOLS, build_server
 from coterie.p2p import MCP_TOOLS
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 from support.cli_runner import run_command
 from support.fake_daemon import PEER, RUN, RUN_2, T0, T1, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
 from support.fake_overview import FakeOverview

@@ -4,7 +4,7 @@ import pytest
 from pydantic import TypeAdapter, ValidationError
 
 from coterie.cluster.requests import SubmitRequest
-from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
+from coterie_protocols.workflow.blobs.document_values import TEXT_CHARS_MAX
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from coterie.node.ports.job_api import JobIdentity
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
-from coterie_protocols.scheduling.task_facts import collect_task_facts
-from coterie_protocols.scheduling.workers import build_worker_task
+from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
+from coterie_protocols.scheduling.claims.workers import build_worker_task
 
 JOB = JobIdentity("run", ("alice",), lambda text: False)
 

@@ -11,11 +11,11 @@ import pytest
 from coterie.cli.render.run_list import ListedRun, print_runs
 from coterie.cli.render.table_lines import wrap_message
 from coterie.cli.render.terminal_text import visible_width
-from coterie.cli.workflow import head_runs
-from coterie.cli.workflow.clone import Clone
-from coterie.cli.workflow.head_runs import HeadRuns
-from coterie.cli.workflow.list_filters import parse_filters
-from coterie.cli.workflow.list_repositories import resolve_repository
+from coterie.cli.runs import head_runs
+from coterie.cli.runs.clone import Clone
+from coterie.cli.runs.head_runs import HeadRuns
+from coterie.cli.runs.list_filters import parse_filters
+from coterie.cli.runs.list_repositories import resolve_repository
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import NotFound, UserError
 from support.cli_runner import run_command

@@ -95,7 +95,7 @@ def test_an_approver_sees_the_inputs(cli: Cli, fake_daemon: FakeDaemon, monkeypa
 
     get_plain_row = FakeOverview.get_row
     monkeypatch.setattr(FakeOverview, "get_row", get_row)
-    monkeypatch.setattr("coterie.cli.workflow.watch.is_interactive", lambda: True)
+    monkeypatch.setattr("coterie.cli.runs.watch.is_interactive", lambda: True)
     fake_daemon.run_views = {RUN: make_run_view(RUN, "running", (AWAITING_APPROVAL,))}
     for command in ("status", "explain"):
         assert "input version: v7" in cli(command, RUN).out

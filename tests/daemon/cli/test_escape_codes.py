@@ -24,7 +24,7 @@ from coterie.cluster.audit_log import JobAuditLog, ServedJob
 from coterie.cluster.members.views import FormerMemberView
 from coterie.cluster.views import EnvironmentView, JobStepsView, StepView
 from coterie.features.dashboard.dashboard import Dashboard
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 from support.cli_runner import CliResult, open_cli, run_command
 from support.fake_daemon import (
     OTHER,

@@ -16,7 +16,7 @@ from coterie.app.local.store.views import describe_steps
 from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps
 from coterie.cli.render.insights import format_tests
 from coterie.cli.render.run_list import describe_row
-from coterie.cli.workflow.logs import print_failed_logs
+from coterie.cli.runs.logs import print_failed_logs
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.formats.log_file import LINE_CHARS_MAX

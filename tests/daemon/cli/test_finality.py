@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.workflow.follow import RunFollower
+from coterie.cli.runs.follow import RunFollower
 from coterie.client.calls.client import Client
 from coterie.client.run import Run
 from coterie.cluster.views import AttemptView

@@ -14,8 +14,8 @@ from rich.console import Console
 
 from coterie.cli.render.live import render_run
 from coterie.cli.render.log_text import strip_timestamp
-from coterie.cli.workflow.follow import RunFollower
-from coterie.cli.workflow.logs import JobLogSource, follow_lines, print_logs
+from coterie.cli.runs.follow import RunFollower
+from coterie.cli.runs.logs import JobLogSource, follow_lines, print_logs
 from coterie.client.calls.client import Client, Document
 from coterie.cluster.views import AttemptView, RunView
 from coterie_protocols.errors import TryLater

@@ -117,7 +117,7 @@ def test_watch_prompts_for_a_run_on_a_terminal(
         fake_daemon.update_run(make_run_view(RUN, "success"))
         return 2
 
-    monkeypatch.setattr("coterie.cli.workflow.watch.is_interactive", lambda: True)
+    monkeypatch.setattr("coterie.cli.runs.watch.is_interactive", lambda: True)
     monkeypatch.setattr(click, "prompt", choose)
     result = cli("watch")
     assert (result.code, f"{RUN}: success" in result.out) == (0, True)

@@ -8,8 +8,8 @@ import pytest
 from rich.console import Console
 
 from coterie.cli.render.live import render_execution, watch_execution_live
-from coterie.cli.workflow import follow
-from coterie.cli.workflow.follow import ExecutionFollower
+from coterie.cli.runs import follow
+from coterie.cli.runs.follow import ExecutionFollower
 from coterie_protocols.errors import TryLater
 from support.fake_execution_api import EX, FORM, Document, make_execution_document, make_step_document
 

@@ -194,7 +194,7 @@ def test_nothing_heavy_is_imported(fake_daemon: FakeDaemon, tmp_path: Path, argu
 
 
 def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None:
-    heavy = ("pydantic", "asyncio", "http.client", "email.message", "coterie_protocols.scheduling.run")
+    heavy = ("pydantic", "asyncio", "http.client", "email.message", "coterie_protocols.scheduling.runs.run")
     (tmp_path / "ci.yml").write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: echo}]}}")
     code = (
         "import sys, atexit; from coterie.cli.main import main\n"

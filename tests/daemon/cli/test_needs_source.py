@@ -1,7 +1,7 @@
 import pytest
 
 from coterie.cli.workflow.file import needs_source
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 
 STEP = "runs-on: x, steps: [{{uses: '{}'}}]".format
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app.local.store.directories import get_runs_dir
-from coterie.cli.workflow.recorded_names import load_recorded_names
+from coterie.cli.runs.recorded_names import load_recorded_names
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.fake_triggers import APP, FakeTriggers

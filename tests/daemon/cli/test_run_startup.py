@@ -28,7 +28,7 @@ UNNEEDED_MODULES = (
     "coterie_protocols.effects",
     "coterie_protocols.identity",
     "coterie_protocols.scheduling.state",
-    "coterie_protocols.workflow.environments",
+    "coterie_protocols.workflow.authority.environments",
     *("decimal", "fractions"),
     *("asyncio", "httpx", "jsonschema", "libipld", "libp2p", "nacl", "pydantic", "rich", "sqlite3", "structlog"),
 )

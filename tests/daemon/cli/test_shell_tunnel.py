@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from coterie.api.tunnels import serve_tunnel
-from coterie.cli.workflow.paused_jobs import connect_to_pause
+from coterie.cli.runs.paused_jobs import connect_to_pause
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import TryLater
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.actions.reporting_actions import format_skip_hint
-from coterie_protocols.workflow.action_reference import read_reference
+from coterie_protocols.workflow.syntax.action_reference import read_reference
 from support.cli_runner import CliResult, run_command
 
 NEEDS_TOKEN = """

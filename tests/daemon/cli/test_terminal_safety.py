@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from coterie.cli.render.live import render_run
-from coterie.cli.workflow.targets import find_job
+from coterie.cli.runs.targets import find_job
 from coterie_protocols.errors import NotFound
 from support.cli_runner import Cli, CliResult, open_cli
 from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon

@@ -9,8 +9,8 @@ import pytest
 from coterie.cli.main import run_command
 from coterie.cli.workflow.file import read_called_workflows
 from coterie.cli.workflow.group import workflow
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.secret_usage import find_job_secrets
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.secrets.secret_usage import find_job_secrets
 
 GOOD = "on: push\njobs:\n  {job}: {{runs-on: ubuntu-latest, steps: [{{run: 'echo it is {job}'}}]}}\n"
 BROKEN = "on: push\njobs:\n  {job}: {{runs-on: ubuntu-latest, stepz: []}}\n"

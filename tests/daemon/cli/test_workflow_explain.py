@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coterie.cli.workflow.explain import explain_run, format_history_entry
+from coterie.cli.runs.explain import explain_run, format_history_entry
 from support.cli_runner import Cli, open_cli
 from support.fake_execution_api import (
     EX,

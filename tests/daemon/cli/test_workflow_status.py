@@ -8,7 +8,7 @@ import pytest
 from coterie.cli.render.log_text import convert_html_blocks, print_markdown
 from coterie.cluster.views import JobStepsView, StepView
 from coterie_protocols.clock.ops import Status
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 from support.cli_runner import Cli
 from support.fake_daemon import RUN, T0, T1, FakeDaemon, make_job_view, make_run_view
 

@@ -3,8 +3,8 @@
 import pytest
 
 from coterie.client.schedule import parse_schedule
-from coterie_protocols.scheduling.cron import check_schedule
-from coterie_protocols.workflow.plan import read_workflow
+from coterie_protocols.scheduling.triggers.cron import check_schedule
+from coterie_protocols.workflow.planning.plan import read_workflow
 
 
 @pytest.mark.parametrize(

@@ -14,13 +14,13 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.approval import APPROVAL_FILE
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
-from coterie_protocols.workflow.secret_validation import BadValue
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secrets.secret_validation import BadValue
 from protocols.builders import EventBuilder, key
 from support.service_harness import ServiceHarness, make_two_member_harness
 

@@ -11,7 +11,7 @@ from coterie_protocols.clock.ops import Artifact, Cache, RunId
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.errors import NotFound, TryLater, UserError
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.service_harness import REQUEST, ServiceHarness

@@ -11,7 +11,7 @@ from coterie.actions.sandbox.workspace import Workspace
 from coterie.cluster import audit_log
 from coterie.cluster.audit_log import JobAuditLog, ServedJob
 from coterie.node.peer.artifact_store import BlobArtifactStore
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 

@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from coterie.actions.runner.built_in.fork_checkout import selects_dependabot, selects_fork
-from coterie.cli.workflow.explain import explain_run
+from coterie.cli.runs.explain import explain_run
 from coterie.cluster.health_checks import HealthChecks, check_isolation
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
@@ -19,8 +19,8 @@ from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
 from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES, Promises
-from coterie_protocols.scheduling.approval import APPROVAL_FILE
-from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import FINALITY_VERSION, VERSION
 from daemon.cluster.test_debug_runs import PLAIN, SHA, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Team

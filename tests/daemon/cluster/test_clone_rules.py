@@ -12,7 +12,7 @@ from coterie.cluster.secrets.clone_rules import find_exposed_origin
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, derive_watched_id
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from daemon.cluster.test_shared_values import ADMIN, APP, Team
 from support.git_repository import WorkTree
 

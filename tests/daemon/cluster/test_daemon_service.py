@@ -10,8 +10,8 @@ from trio.testing import MockClock
 from coterie.app.init_and_join import join
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, key, run_of, submit
 from support.growth import has_linear_line_count

@@ -25,12 +25,12 @@ from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation, parse_policy_untrusted, policy_to_value
+from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
 from coterie_protocols.scheduling.notes import PAUSES_TOPIC
 from coterie_protocols.scheduling.pauses import CLAIM_CHARS, PauseNote, encode_pause, format_pause_key
-from coterie_protocols.scheduling.reruns import get_reused_results
-from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.scheduling.runs.reruns import get_reused_results
 from coterie_protocols.sync.messages import FINALITY_VERSION
-from coterie_protocols.workflow.environments import get_denial_reason
+from coterie_protocols.workflow.authority.environments import get_denial_reason
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Member, Team
 from protocols.builders import EventBuilder, claim, done, key, run_of, submit

@@ -15,9 +15,9 @@ from coterie_protocols.clock.op_limits import OP_BYTES_MAX, find_op_error
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Submit, TriggerKey
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.approval import APPROVAL_FILE
-from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, list_requesters
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, list_requesters
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_debug_runs import PLAIN, get_op
 from daemon.cluster.test_rerun_authority import copy_blobs, poll_in_new_team, rerun

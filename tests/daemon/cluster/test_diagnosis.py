@@ -15,7 +15,7 @@ from coterie.cluster.diagnosis.waiting import (
 )
 from coterie.cluster.view_parsers import parse_run, parse_steps
 from coterie.cluster.views import JobStepsView, JobView, ObstacleView, RunView, StepView
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 
 START, END = "2026-01-01T00:00:01.000Z", "2026-01-01T00:00:02.000Z"
 JOB = JobView("test", "test", "failure", None, 1, None, None, (), (), None, "job failed", None, {})

@@ -11,8 +11,8 @@ from coterie.cluster.requests import RerunRequest
 from coterie_protocols.clock.ops import Rerun
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import HASH_CHARS
-from coterie_protocols.scheduling.approval import Gate
-from coterie_protocols.scheduling.deployment_order import is_later_state, list_ref_groups
+from coterie_protocols.scheduling.authority.approval import Gate
+from coterie_protocols.scheduling.finality.deployment_order import is_later_state, list_ref_groups
 from daemon.cluster.test_debug_runs import PLAIN, get_op
 from daemon.cluster.test_delegation import write_ended
 from daemon.cluster.test_rerun_authority import copy_blobs, poll_in_new_team, rerun

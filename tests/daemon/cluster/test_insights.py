@@ -15,12 +15,18 @@ from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.approval import Gate
-from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
-from coterie_protocols.scheduling.step_records import FailedTest, JobSteps, JobTests, compute_test_id, encode_steps
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.scheduling.authority.approval import Gate
+from coterie_protocols.scheduling.finality.run_decisions import NOT_RETRIED
+from coterie_protocols.scheduling.tasks.step_records import (
+    FailedTest,
+    JobSteps,
+    JobTests,
+    compute_test_id,
+    encode_steps,
+)
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, release, run_of, spec, submit
 from support.service_harness import ServiceHarness

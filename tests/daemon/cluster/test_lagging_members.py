@@ -3,7 +3,7 @@
 import pytest
 
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
-from coterie_protocols.replica import pruning
+from coterie_protocols.replica.history import pruning
 from coterie_protocols.stimuli import RetentionUpdated
 from protocols.builders import EventBuilder, key
 from protocols.replica_harness import ReplicaHarness

@@ -4,7 +4,7 @@ from coterie.cluster.runs.large_inputs import predict_caches, predict_reads, sha
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from coterie_protocols.formats.unixfs import compute_file_cid
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from protocols.builders import spec, submit
 
 WORKFLOW = """

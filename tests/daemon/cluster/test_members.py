@@ -14,8 +14,8 @@ from coterie.cluster.requests import RegisterRequest, SubmitRequest
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.invitation import invitation_from_text_untrusted
-from coterie_protocols.workflow.registration import decode_registration_untrusted
-from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
+from coterie_protocols.workflow.blobs.registration import decode_registration_untrusted
+from coterie_protocols.workflow.secrets.sealed_secrets import parse_recipients_untrusted
 from protocols.builders import key, submit
 from protocols.removal_vectors import ANNA, BEN, CARL, FOUNDER, build_coterie, leave
 from support.service_harness import ServiceHarness

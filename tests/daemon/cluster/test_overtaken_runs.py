@@ -9,14 +9,14 @@ import pytest
 
 from coterie.cli.render.insights import format_pending_deployments
 from coterie.cli.render.run_list import describe_row
-from coterie.cli.workflow.status import should_suggest_rerun
+from coterie.cli.runs.status import should_suggest_rerun
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling import deployment_order
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.finality import deployment_order
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import key

@@ -25,7 +25,7 @@ from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
 from coterie_protocols.results import EVENT_LOST
-from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
+from coterie_protocols.scheduling.tasks.step_records import Annotation, JobSteps, StepRecord, encode_steps
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.fake_daemon import RUN, T0, FakeDaemon

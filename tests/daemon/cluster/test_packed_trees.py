@@ -13,7 +13,7 @@ from coterie_protocols.clock.ops import RULES_V2, TaskSpec
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.policy import ALLOW_ALL
-from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
+from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
 from coterie_protocols.sync.messages import VERSION
 from daemon.cluster.test_debug_runs import get_op
 from daemon.cluster.test_rerun_authority import poll_in_new_team, rerun

@@ -13,14 +13,14 @@ from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater
-from coterie_protocols.scheduling.task_facts import list_requesters
-from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN, format_activity_key
+from coterie_protocols.scheduling.claims.task_facts import list_requesters
+from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN, format_activity_key
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import is_self_review
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.environments import is_self_review
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
+from coterie_protocols.workflow.secrets.sealed_secrets import parse_recipients_untrusted
 from daemon.cluster.test_debug_runs import PLAIN
 from daemon.cluster.test_delegation import write_ended
 from daemon.cluster.test_rerun_authority import copy_blobs

@@ -18,11 +18,11 @@ from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.sync.messages import FINALITY_VERSION
-from coterie_protocols.workflow.job_authority import JobAuthority, get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import JobAuthority, get_planned_authority
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import seal
-from coterie_protocols.workflow.secret_usage import find_secret_usage
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.sealed_secrets import seal
+from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 from daemon.cluster.test_debug_runs import PLAIN, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, SUBMITTER, WORKER, Member, Team
 from protocols.builders import key

@@ -16,11 +16,11 @@ from coterie_protocols.clock.ops import Artifact, Status
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.messages import RERUN_JOBS_VERSION, VERSION
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted
 from protocols.builders import EventBuilder, key
 from support.peer_helpers import decode_stored_event
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness

@@ -12,7 +12,7 @@ from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.shared_values import SharedRecord
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 from daemon.cluster.test_shared_values import ADMIN, APP, DEPLOY, FETCHED, NEWCOMER, PUSH, WORKER, Member, Team
 from protocols.builders import key
 

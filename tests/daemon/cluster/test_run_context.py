@@ -14,9 +14,9 @@ from coterie.formats.documents import RunDocument, RunRowDocument
 from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.service_harness import REQUEST, ServiceHarness, make_two_member_harness

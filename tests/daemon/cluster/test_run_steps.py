@@ -17,7 +17,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
+from coterie_protocols.scheduling.tasks.step_records import Annotation, JobSteps, StepRecord, encode_steps
 from protocols.builders import claim, done, run_of, submit
 from support.service_harness import OTHER, ServiceHarness, make_two_member_harness
 

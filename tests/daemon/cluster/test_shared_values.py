@@ -37,13 +37,13 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.stimuli import GossipReceived, TaskResult
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, Announcement
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted, seal
-from coterie_protocols.workflow.secret_usage import resolve_for_environment
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, VALUE_BYTES_MAX
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted, seal
+from coterie_protocols.workflow.secrets.secret_usage import resolve_for_environment
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, VALUE_BYTES_MAX
 from protocols.builders import EventBuilder, key
 from support.peer_harness import RecordingStore
 from support.service_harness import ServiceHarness

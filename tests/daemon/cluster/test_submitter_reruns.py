@@ -10,10 +10,10 @@ from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.lineage import list_causers
 from coterie_protocols.clock.ops import Rerun, RunId
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
-from coterie_protocols.scheduling.workflow_starter import format_activity_key
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
+from coterie_protocols.scheduling.triggers.workflow_starter import format_activity_key
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS
+from coterie_protocols.workflow.authority.job_access import FULL_CACHE_ACCESS
 from daemon.cluster.test_debug_runs import PLAIN, poll
 from daemon.cluster.test_rerun_authority import resolve_authority
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, SUBMITTER, Member, Team

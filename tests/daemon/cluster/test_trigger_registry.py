@@ -13,11 +13,11 @@ from coterie.cluster.runs.submission import plan_submission
 from coterie.cluster.views import RunView
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
-from coterie_protocols.scheduling.approval import APPROVAL_FILE
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
-from coterie_protocols.scheduling.task_facts import list_requesters
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.claims.task_facts import list_requesters
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import DeadlineReached
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import register

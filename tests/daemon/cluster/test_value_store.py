@@ -7,8 +7,8 @@ import pytest
 
 from coterie.cluster.secrets.value_store import VALUES_MAX, ValueStore, ValueStores
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
-from coterie_protocols.workflow.secret_usage import find_secret_usage
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage
 from protocols.builders import key
 
 

@@ -20,8 +20,8 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ConcurrencyGroup, Done, JobReport, RunId, Submit
 from coterie_protocols.clock.placement import PlacementRecord
 from coterie_protocols.policy import Policy
-from coterie_protocols.scheduling.approval import Gate
-from coterie_protocols.scheduling.claimer import Claimer
+from coterie_protocols.scheduling.authority.approval import Gate
+from coterie_protocols.scheduling.claims.claimer import Claimer
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import Announcement
 from protocols.builders import EventBuilder, cancel, claim, done, key, release, run_of, spec, submit

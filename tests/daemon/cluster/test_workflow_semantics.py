@@ -18,9 +18,9 @@ from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
-from coterie_protocols.workflow.trigger_filters import get_string_at
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from support.differential_run import WorkflowCase, build_request, open_cluster, run_distributed, run_standalone
 
 LINUX = "runs-on: ubuntu-latest"

@@ -18,7 +18,7 @@ from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.views import ObstacleView
 from coterie.features.people.web.sessions import SESSION_S, PersonSessions
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.hosts import parse_host
 from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms

@@ -31,7 +31,7 @@ from coterie.engine.rendering.labels import (
 )
 from coterie.engine.rendering.svg import compute_layout, render_svg
 from coterie.engine.rendering.text import build_graph_lines, render_text
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from support.growth import has_linear_line_count
 
 SVG = "{http://www.w3.org/2000/svg}"

@@ -36,8 +36,8 @@ from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Plan, PlannedJob
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.task_specs import build_task_specs
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.task_specs import build_task_specs
 
 ETL = """coterie: 1
 name: The "ETL" of ${{ missing }}

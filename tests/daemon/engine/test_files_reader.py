@@ -13,7 +13,7 @@ from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_json
 from coterie.engine.planning.spec_values import InvalidSpec
 from coterie.engine.retry import NO_RETRY, RetryConfig
-from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
+from coterie_protocols.workflow.syntax.yaml_text import FILE_BYTES_MAX
 from support.growth import has_linear_line_count
 
 ETL = """\

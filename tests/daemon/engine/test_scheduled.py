@@ -9,7 +9,7 @@ from coterie.engine.distributed.document import WORKFLOW_JOB_ID
 from coterie.engine.distributed.payload import read_payload
 from coterie.engine.distributed.scheduled import build_scheduled_workflow
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 
 ODD = 'it\'s ${{ inputs.day }} $(true) `true` "ü"\n\\n END_OF_WORKFLOW'
 SPEC = WorkflowSpec("etl", steps=(StepSpec("tell", "output", config={"values": {"told": ODD}}),))

@@ -1,6 +1,6 @@
 """Tests for the rule by which a repository counts as deleted."""
 
-from coterie.forge.repositories.absences import Absences
+from coterie.forge.events.absences import Absences
 
 
 def test_a_brief_absence_is_no_deletion_however_often_it_is_seen() -> None:

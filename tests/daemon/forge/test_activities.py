@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from coterie.forge.repositories.activities import (
+from coterie.forge.events.activities import (
     UNOPENED,
     describe_pull_request,
     describe_release,

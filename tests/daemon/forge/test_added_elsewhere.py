@@ -6,7 +6,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from coterie.forge.clients import ForgeClients
+from coterie.forge.client.clients import ForgeClients
 from coterie.forge.sync.added import AddedRepositories
 from coterie.forge.sync.locations import locate
 from coterie_protocols.errors import UserError

@@ -15,13 +15,13 @@ from coterie.actions.runner.caches import get_cache_scopes
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.features.relay.api import edit_recording
-from coterie.forge.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.events import job_pushes, pull_requests
+from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.wanted import compute_wanted
-from coterie.forge.repositories import job_pushes, pull_requests
-from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
@@ -29,8 +29,8 @@ from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy
 from coterie_protocols.results import PULL_REQUEST_CLOSED
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.trust import get_declared_origin, get_planned_origin
+from coterie_protocols.scheduling.authority.trust import get_declared_origin, get_planned_origin
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import VERSION
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.rest import OWNER_ID
@@ -464,7 +464,7 @@ async def test_a_lasting_404_for_one_list_is_reported(
     name: str,
     is_offered: bool,
 ) -> None:
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     github.state.repos["acme/app"].has_pull_requests, get = is_offered, GitHubApi.get
 
     async def lose_list(api: GitHubApi, requested: str, params=None):
@@ -502,7 +502,7 @@ async def test_pull_requests_that_are_opened_and_closed_between_polls_may_fill_s
 async def test_a_pull_request_counts_as_deleted_only_if_it_stays_missing(
     harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     open_pull_request(github, {"b": "1"})
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
     github.state.repos["acme/app"].pulls.clear()
@@ -580,7 +580,7 @@ async def test_a_deleted_release_is_distinguished_from_one_that_left_a_full_list
 async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
     harness: RepositoryHarness, github: FakeForge, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     library = github.state.push("acme/lib", {CI: WORKFLOW})
     open_pull_request(github, {"b": "1"})
     for name in {"added": ("app", "lib"), "discovered": (), "both": ("app",)}[mode]:

@@ -8,12 +8,12 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.forge.api import COUNTED_PAGES_MAX, GitHubApi, http_client
+from coterie.forge.client.api import COUNTED_PAGES_MAX, GitHubApi, http_client
+from coterie.forge.client.rate_limits import Bucket, RateLimiter
+from coterie.forge.client.responses import ApiError, RateLimited
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import apply_kind, parse_host
-from coterie.forge.rate_limits import Bucket, RateLimiter
-from coterie.forge.responses import ApiError, RateLimited
 from coterie.forge.sync.added_poller import PUBLIC_HOST_INTERVAL_S
-from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 from support.fake_forge.forge import FakeForge, make_error_reply, make_json_reply
 from support.fake_forge.server import serve_forge

@@ -17,10 +17,10 @@ from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.protection import is_branch_protected, is_tag_protected
 from coterie.features.relay.ref_rules import RefRules
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ApiResponse, RateLimited
 from coterie.forge.hosts import parse_host
-from coterie.forge.responses import ApiError, ApiResponse, RateLimited
-from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL
 from support.relay_harness import TOKEN, open_relayed_job
 
 HOST = parse_host("https://forge.test", {})

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from coterie.cli.admin.doctor_checks import _check_settings
-from coterie.forge.app_key import AppKey, read_app_key
-from coterie.forge.clients import ForgeClients
+from coterie.forge.client.clients import ForgeClients
+from coterie.forge.credentials.app_key import AppKey, read_app_key
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie_protocols.errors import UserError
 
@@ -114,7 +114,7 @@ async def test_the_jwt_is_sent_only_to_the_apps_host(app_url, is_sent, monkeypat
         credentials.append(request.headers.get("authorization"))
         return httpx.Response(200, json={"id": 1, "token": "token", "expires_at": "2030-01-01T00:00:00Z"})
 
-    monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
+    monkeypatch.setattr("coterie.forge.credentials.tokens.read_gh_token", lambda _: "")
     app, host = AppKey("123", KEY, lambda: NOW_S * 1000, app_url), apply_kind(parse_host("ghe.test", {}), "github")
     async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
         api = await ForgeClients({}, http, app).get(host, repository="acme/app")

@@ -20,7 +20,7 @@ from coterie.features.runners.fleet import (
 )
 from coterie.features.runners.messages import QueueUpdate
 from coterie.features.runners.ports import RunnerLaunch, RunnerNameTaken
-from coterie.forge.responses import ApiError, ApiResponse
+from coterie.forge.client.responses import ApiError, ApiResponse
 from coterie_protocols.errors import UserError
 
 

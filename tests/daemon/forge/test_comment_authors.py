@@ -4,8 +4,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from coterie.forge.client.responses import ApiError, ApiResponse, RateLimited
 from coterie.forge.reporting.comment_authors import fetch_login
-from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 
 
 async def test_a_rate_limit_is_not_taken_for_a_token_without_a_login() -> None:

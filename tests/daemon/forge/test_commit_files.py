@@ -6,10 +6,10 @@ import pytest
 
 from coterie.actions.runner.job_helpers import checkout
 from coterie.actions.source.extraction import read_history, unpack_source
+from coterie.forge.events.pushes import read_push, read_refs
 from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, read_workflow_files
 from coterie.forge.repositories.git import open_repository
-from coterie.forge.repositories.pushes import read_push, read_refs
-from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
+from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX
 from support.git_repository import WorkTree
 
 

@@ -10,10 +10,10 @@ from trio.testing import MockClock
 from coterie.features.runners.forge_queue import PolledJobQueue
 from coterie.features.runners.messages import QueueUpdate
 from coterie.features.runners.scopes import RunnerScope
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import ForgeKind, Host
-from coterie.forge.responses import ApiError
-from coterie.forge.tokens import Token
 from support.fake_forge.forge_runners import FakeForgeRunners
 
 KINDS = pytest.mark.parametrize("kind", ["gitea", "forgejo"])

@@ -14,10 +14,10 @@ from coterie.cluster.runs.links import RunLinks
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.oauth import OAuthClient
 from coterie.features.people.web.routes import Backend
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.permissions import fetch_permission, find_command_obstacles, is_team_member, resolve_approver
-from coterie.forge.tokens import Token
 from coterie.settings.http_settings import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 import pytest
 
 from coterie.features.relay.protection import is_branch_protected
-from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.branch_rules import RequiredCheck, identify_sources
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.client.responses import ApiError
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import fetch_status, fetch_statuses
-from coterie.forge.responses import ApiError
-from coterie.forge.tokens import Token
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 

@@ -24,21 +24,21 @@ from coterie.features.monitoring.alert_metrics import AlertMetrics
 from coterie.features.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.app_key import REFUSED_AGE_S_MAX
-from coterie.forge.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
-from coterie.forge.app_manifest import CreatedApp, ManifestFlow
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.credentials.app_key import REFUSED_AGE_S_MAX
+from coterie.forge.credentials.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
+from coterie.forge.credentials.app_manifest import CreatedApp, ManifestFlow
+from coterie.forge.credentials.tokens import build_token_url
 from coterie.forge.hosts import parse_host
 from coterie.forge.sync import listing
 from coterie.forge.sync.outages import find_alerts, find_outages
-from coterie.forge.tokens import build_token_url
 from coterie.settings.settings import load_settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from coterie_protocols.scheduling.repositories import build_topic
-from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
+from coterie_protocols.workflow.secrets.sealed_secrets import parse_recipients_untrusted
 from daemon.forge.test_added_on_github import CI, github, harness, open_pull_request  # noqa: F401
 from protocols.builders import EventBuilder
 from protocols.builders import key as make_key
@@ -299,7 +299,7 @@ async def test_an_app_that_pushes_is_a_sender_of_the_type_bot(harness: Repositor
 
 async def test_anonymous_polling_is_an_outage_until_there_is_a_token(tmp_path: Path, github, monkeypatch) -> None:  # noqa: F811
     environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
-    monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
+    monkeypatch.setattr("coterie.forge.credentials.tokens.read_gh_token", lambda _: "")
     github.state.repos["acme/app"].private = False
     member = RepositoryHarness(tmp_path, environment)
     async with member.start():
@@ -308,8 +308,8 @@ async def test_anonymous_polling_is_an_outage_until_there_is_a_token(tmp_path: P
         await member.poll()
         [outage] = find_outages(member.peer.node).values()
         assert "rate limit" in outage
-        monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "token")
-        monkeypatch.setattr("coterie.forge.clients.LOGIN_CHECK_S", 0.0)
+        monkeypatch.setattr("coterie.forge.credentials.tokens.read_gh_token", lambda _: "token")
+        monkeypatch.setattr("coterie.forge.client.clients.LOGIN_CHECK_S", 0.0)
         await member.poll()
         assert find_outages(member.peer.node) == {}
 

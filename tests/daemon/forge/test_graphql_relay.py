@@ -10,7 +10,7 @@ import pytest
 from coterie.features.monitoring.notifications.pull_request_comments import MARKER
 from coterie.features.relay.api.graphql_fields import remove_marked
 from coterie.forge.hosts import parse_host
-from coterie_protocols.workflow.token_permissions import READ_ALL, WRITE_ALL
+from coterie_protocols.workflow.authority.token_permissions import READ_ALL, WRITE_ALL
 from support.fake_forge import graph
 from support.relay_harness import TOKEN, open_relayed_job
 

@@ -3,8 +3,8 @@
 import httpx
 import pytest
 
+from coterie.forge.client.responses import ForgeUnreachable
 from coterie.forge.hosts import detect_forge, parse_host, parse_owner
-from coterie.forge.responses import ForgeUnreachable
 from coterie_protocols.errors import UserError
 
 

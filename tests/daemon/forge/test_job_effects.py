@@ -19,10 +19,10 @@ from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.side_effects import TAG_WAIT_S_MAX, reject_emptying_push, wait_for_tag
 from coterie.features.relay.upstream import Upstream
-from coterie.forge.api import REQUEST_S_MAX
+from coterie.forge.client.api import REQUEST_S_MAX
+from coterie.forge.events import job_pushes
+from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.hosts import parse_host
-from coterie.forge.repositories import job_pushes
-from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.node.ports.relay import REPOSITORY_PATH
 from daemon.forge.test_added_on_github import CI, open_pull_request, push
@@ -200,7 +200,7 @@ async def test_a_pull_request_that_a_jobs_push_merges_starts_nothing(hosted):
 
 async def test_a_merge_counts_only_if_the_base_branch_has_it(hosted, monkeypatch):
     harness, github = hosted
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     pull = open_pull_request(github, {CI: f"on: {{pull_request: {TYPES}}}\nname: fork\n{JOBS}"}, fork="bob/app")
     await add(harness, github)
     pull |= {**MERGED, "merge_commit_sha": pull["head"]["sha"]}

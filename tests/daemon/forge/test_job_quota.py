@@ -6,14 +6,14 @@ import httpx
 import pytest
 import trio
 
-from coterie.forge.api import http_client
-from coterie.forge.clients import ForgeClients
+from coterie.forge.client.api import http_client
+from coterie.forge.client.clients import ForgeClients
+from coterie.forge.client.rate_limits import RESERVED_FRACTION
+from coterie.forge.client.write_budget import WriteBudget, WriteBudgets
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import apply_kind, parse_host
-from coterie.forge.rate_limits import RESERVED_FRACTION
 from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.reports import RESERVED_WRITES
-from coterie.forge.tokens import Token
-from coterie.forge.write_budget import WriteBudget, WriteBudgets
 from daemon.forge.test_release_tools import open_job
 from daemon.forge.test_senders import make_report
 from support.fake_forge.forge import FakeForge, make_json_reply

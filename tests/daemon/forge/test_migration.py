@@ -19,18 +19,18 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.features.migration import handover
 from coterie.features.migration.service import MigrationService
-from coterie.forge.app_key import read_app_key
+from coterie.forge.credentials.app_key import read_app_key
+from coterie.forge.credentials.tokens import build_token_url
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.reports import SUMMARIZED_JOBS_MIN
 from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.sync.outages import find_outages
-from coterie.forge.tokens import build_token_url
 from coterie.settings.settings import load_settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import SHADOW_CONDITION, get_planned_authority
 from daemon.forge.test_added_on_github import open_pull_request
 from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
@@ -124,7 +124,7 @@ def github(tmp_path: Path) -> Generator[FakeForge]:
 
 @pytest.fixture
 async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[World]:
-    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("coterie.forge.client.rate_limits.WRITE_INTERVAL_S", 0.0)
     node = ServiceHarness(tmp_path / "node", slots=0, labels=("nowhere",), version=VERSION)
     harness = RepositoryHarness(tmp_path, github.get_environment(), node=node)
     store = SharedStore(harness.replica, harness.node.peer_harness.key)
@@ -303,7 +303,7 @@ async def test_an_interrupted_move_is_reported_and_can_be_finished(world: World)
 
 
 async def test_a_move_that_an_outage_interrupts_is_reported_without_the_forge(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("coterie.forge.transport.RETRY_DELAY_S", 0.0)
+    monkeypatch.setattr("coterie.forge.client.transport.RETRY_DELAY_S", 0.0)
     disable = world.github.routes[DISABLE]
 
     def disable_and_fail(call):
@@ -404,7 +404,7 @@ async def test_an_app_from_the_migration_can_change_rules_only_if_one_is_known_t
     monkeypatch.setattr("webbrowser.open", lambda url: trio.lowlevel.spawn_system_task(browse, url))
     monkeypatch.setattr("coterie.cli.forge.app.get_client", Mock())
     monkeypatch.setattr("coterie.cli.admin.detach.restart_daemon", restarts.append)
-    monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
+    monkeypatch.setattr("coterie.forge.credentials.tokens.read_gh_token", lambda _: "")
     world.repo.has_app, world.repo.private = True, is_private
     if not is_bound:
         world.repo.protection[0]["app_id"] = None

@@ -17,10 +17,10 @@ from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import Policy
-from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
-from coterie_protocols.workflow.job_authority import SHADOW_CONDITION
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.scheduling.authority.approval import get_gate
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.job_authority import SHADOW_CONDITION
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from daemon.forge.test_added_on_github import open_pull_request, push
 from daemon.forge.test_migration import CHECK, DISABLE, STEPS, WORKFLOWS, World, push_workflows
 from daemon.forge.test_migration import github as github

@@ -5,8 +5,8 @@ from fnmatch import fnmatch
 from functools import cache
 
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
-from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
-from coterie_protocols.workflow.static_contexts import complete_payload
+from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
+from coterie_protocols.workflow.planning.static_contexts import complete_payload
 from daemon.forge.test_added_on_github import CI, open_pull_request, push
 from support.fake_forge.descriptions import read_github_file
 from support.fake_forge.forge import FakeForge

@@ -23,9 +23,9 @@ from coterie.features.people.comments import AGE_MS_MAX
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.routes import Backend
 from coterie.features.people.web.sessions import PersonSessions
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError
 from coterie.forge.command_syntax import parse_command
-from coterie.forge.responses import ApiError
 from coterie.settings.http_settings import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import TriggerKey
@@ -34,8 +34,8 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import is_self_review
+from coterie_protocols.workflow.authority.environments import is_self_review
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.forge.test_added_on_github import CI, open_pull_request, push, wait_until
@@ -106,7 +106,7 @@ def github(tmp_path: Path) -> Generator[FakeForge]:
 
 @pytest.fixture
 async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[World]:
-    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("coterie.forge.client.rate_limits.WRITE_INTERVAL_S", 0.0)
     node = ServiceHarness(tmp_path / "node", version=VERSION, runs_steps=True)
     monkeypatch.setattr(node.peer_harness.peer, "_wall_ms", unix_ms)
     harness = RepositoryHarness(tmp_path, github.get_environment(), node=node)

@@ -10,16 +10,16 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ApiResponse, RateLimited
+from coterie.forge.credentials.tokens import Token
+from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.hosts import Host, Owner, detect_forge, parse_host
-from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.repository_sync import SyncState
-from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.forge.sync.lister import RepositoryLister, RepositorySummary
 from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
 from coterie.forge.sync.poller import FAILURES_PER_HANDOVER, DiscoveryRules
-from coterie.forge.tokens import Token
 from coterie.node.interface import Node
 from coterie_protocols.errors import TryLater
 from support.fake_forge.forge import FakeForge
@@ -116,7 +116,7 @@ async def test_the_push_that_adds_the_first_tag_starts_a_run(harness: PollingHar
 async def test_workflows_are_unregistered_while_their_repository_stays_missing(
     harness: PollingHarness, monkeypatch: pytest.MonkeyPatch, is_empty: bool
 ) -> None:
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     nightly = WORKFLOW.replace("on: push", "on: {schedule: [{cron: '0 5 * * *'}]}")
     listed = harness.make_summary("app", work.commit({".github/workflows/a.yml": nightly}))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coterie.forge.rate_limits import MINUTE_POINTS_MAX, WAIT_S_MAX, RateLimiter, classify_bucket
-from coterie.forge.write_budget import HOUR_WRITES_MAX
+from coterie.forge.client.rate_limits import MINUTE_POINTS_MAX, WAIT_S_MAX, RateLimiter, classify_bucket
+from coterie.forge.client.write_budget import HOUR_WRITES_MAX
 
 DATE = "Tue, 22 Dec 2026 21:00:00 GMT"
 RESET = "1797973260"  # a minute later

@@ -7,7 +7,7 @@ import pytest
 
 from coterie.cli.workflow.file import read_git_facts
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
-from coterie_protocols.workflow.repository_scope import get_repository_scope
+from coterie_protocols.workflow.authority.repository_scope import get_repository_scope
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness

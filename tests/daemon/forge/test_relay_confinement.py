@@ -21,10 +21,10 @@ from coterie.features.relay.connection import RelayConnection
 from coterie.features.relay.git.git_protocol import FLUSH, encode_line
 from coterie.features.relay.grant import Grant
 from coterie.features.relay.ref_rules import RefRules
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host, parse_host
-from coterie.forge.tokens import Token
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL
 from support.fake_forge import graph
 
 GITEA = Host("forge.test", "gitea", "https://forge.test", "https://forge.test/api/v1")

@@ -18,21 +18,21 @@ from coterie.features.relay.handshake import RelayReply, RelayRequest, receive_m
 from coterie.features.relay.job_quota import JobQuota
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.server import RelayServer
-from coterie.forge.app_key import AppKey
+from coterie.forge.client.write_budget import ASSURED_JOB_WRITES, HOUR_WRITES_MAX, WriteBudgets
+from coterie.forge.credentials.app_key import AppKey
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.access import RepositoryAccess
-from coterie.forge.tokens import Token
-from coterie.forge.write_budget import ASSURED_JOB_WRITES, HOUR_WRITES_MAX, WriteBudgets
 from coterie.node.store.blobs.blob_store import BlobStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunFacts, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.service_harness import ServiceHarness
 

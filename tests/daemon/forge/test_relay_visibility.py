@@ -9,7 +9,7 @@ import pytest
 
 from coterie.features.monitoring.notifications.pull_request_comments import MARKER, format_comment
 from coterie.forge.hosts import parse_host
-from coterie_protocols.workflow.token_permissions import READ_ALL, WRITE_ALL
+from coterie_protocols.workflow.authority.token_permissions import READ_ALL, WRITE_ALL
 from support.relay_harness import open_relayed_job
 
 HOST = parse_host("github.com", {})

@@ -21,7 +21,7 @@ async def call(job, method: str, path: str, body: object = None, status: int = 2
 
 
 async def test_action_gh_release_drafts_uploads_and_publishes(tmp_path, monkeypatch):
-    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("coterie.forge.client.rate_limits.WRITE_INTERVAL_S", 0.0)
     async with open_job(tmp_path, {"a": "1"}) as (job, github):
         github.forge.routes |= {
             f"GET {REPO}/releases/tags/{{tag}}": lambda _: make_error_reply(404, "Not Found"),
@@ -44,7 +44,7 @@ async def test_action_gh_release_drafts_uploads_and_publishes(tmp_path, monkeypa
 
 
 async def test_create_pull_request_signs_a_commit_and_opens_or_updates(tmp_path, monkeypatch):
-    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("coterie.forge.client.rate_limits.WRITE_INTERVAL_S", 0.0)
     async with open_job(tmp_path, {"a": "1"}) as (job, github):
         send, main, branch = partial(call, job), github.git("rev-parse", "main"), "create-pull-request%2Fpatch"
         for route in ("PATCH pulls/1", "PATCH issues/1", "POST issues/1/assignees", "POST pulls/1/requested_reviewers"):

@@ -6,6 +6,7 @@ import trio
 import trio.testing
 
 from coterie.features.monitoring.notifications.pull_request_comments import PullRequestCommenter
+from coterie.forge.client.responses import ApiError, ApiResponse, RateLimited
 from coterie.forge.hosts import parse_owner
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.duties import OwnerDuty
@@ -14,7 +15,6 @@ from coterie.forge.reporting.reporter import RECENT_MS, TICK_S, CommitReporter
 from coterie.forge.reporting.reports import select_updates
 from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
 from coterie.forge.reporting.wanted import compute_wanted
-from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie_protocols.clock.ops import Rerun, RunFacts, TriggerKey
 from coterie_protocols.errors import UserError
 from protocols.builders import EventBuilder, claim, done, run_of, submit

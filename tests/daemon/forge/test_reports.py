@@ -14,7 +14,7 @@ from coterie.forge.reporting.reports import (
     strip_cause,
 )
 from coterie.forge.reporting.summaries import format_summary
-from coterie_protocols.scheduling.step_records import Annotation, FailedTest
+from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest
 
 GITHUB = parse_host("https://github.com", {})
 COMMIT = Commit("github.com", "acme/app", "a" * 40, "acme/app:.github/workflows/ci.yml")

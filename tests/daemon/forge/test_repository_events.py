@@ -9,8 +9,8 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
+from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.hosts import parse_host
-from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import UserError
@@ -186,7 +186,7 @@ async def test_a_client_cannot_claim_that_its_commit_was_fetched(harness: Reposi
 
 
 async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryHarness, monkeypatch) -> None:
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     work = await add(harness, NIGHTLY)
     moved = work.directory.rename(harness.tmp_path / "moved")
     for _ in range(ABSENT_ANSWERS_MIN - 1):
@@ -203,7 +203,7 @@ async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryH
 async def test_a_watched_directory_keeps_its_schedules_until_it_stays_missing(
     harness: RepositoryHarness, monkeypatch
 ) -> None:
-    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     work = WorkTree.create(harness.tmp_path / "site")
     work.commit({f"{WORKFLOWS_DIR}/nightly.yml": NIGHTLY})
     await harness.service.watch(str(work.directory), "", ())

@@ -70,7 +70,7 @@ async def test_a_moved_workflow_names_a_called_job_after_its_caller(world: World
 
 
 async def test_a_run_that_reaches_its_approval_after_an_undo_cannot_deploy(world: World, tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("coterie.forge.client.rate_limits.WRITE_INTERVAL_S", 0.0)
     harness, node, runs = world.harness, world.harness.node, world.harness.replica.runs
     text = f"""
 on: [push, pull_request]

@@ -11,8 +11,8 @@ from coterie.features.runners.fleet import Phase, RunnerCapacity
 from coterie.features.runners.ports import RunnerLaunch
 from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.forge.api import http_client
-from coterie.forge.responses import ApiError
+from coterie.forge.client.api import http_client
+from coterie.forge.client.responses import ApiError
 from coterie_protocols.errors import UserError
 from support.fake_forge.forge_runners import FakeForgeRunners
 from support.fake_forge.scale_set import FakeScaleSet

@@ -12,10 +12,10 @@ from coterie.features.runners.messages import QueueUpdate, parse_queue_message
 from coterie.features.runners.ports import RunnerNameTaken
 from coterie.features.runners.scale_set import ScaleSet
 from coterie.features.runners.scopes import RunnerScope, parse_scope, require_private
-from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.client.responses import ApiError
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
-from coterie.forge.responses import ApiError
-from coterie.forge.tokens import Token
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotAllowed, UserError
 from support.fake_forge.scale_set import FakeScaleSet

@@ -7,11 +7,11 @@ import httpx
 import pytest
 import trio
 
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, NoSuchOwner, RateLimited
+from coterie.forge.credentials.tokens import Token
+from coterie.forge.discovery.scanner import FULL_SCAN_INTERVAL_S, RETRY_S, UNREADABLE_MESSAGE, RepositoryScanner
 from coterie.forge.hosts import Host, detect_forge, parse_host
-from coterie.forge.responses import ApiError, NoSuchOwner, RateLimited
-from coterie.forge.scanner import FULL_SCAN_INTERVAL_S, RETRY_S, UNREADABLE_MESSAGE, RepositoryScanner
-from coterie.forge.tokens import Token
 from support.fake_forge.forge import FakeForge, make_error_reply, make_json_reply
 
 START = 1_800_000_000

@@ -7,13 +7,13 @@ import httpx
 import pytest
 
 from coterie.cluster.views import JobStepsView, StepView
+from coterie.forge.client.responses import ApiError
 from coterie.forge.hosts import Owner, parse_host
 from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import build_reports
 from coterie.forge.reporting.senders import CommitReport
-from coterie.forge.responses import ApiError
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 from daemon.forge.test_reports import JOB, RUN
 from support.fake_forge.apps import create_app
 from support.fake_forge.forge import FakeForge

@@ -9,8 +9,8 @@ from coterie.actions.runner.actions.action_errors import ActionNotFound
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.jobs.contexts import build_job_context
 from coterie.forge.hosts import parse_host
-from coterie_protocols.workflow.action_reference import read_reference
 from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.syntax.action_reference import read_reference
 from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.server import serve_forge
 from support.fake_forge.state import ForgeState

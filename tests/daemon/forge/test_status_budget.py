@@ -8,12 +8,12 @@ import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
 from coterie.cluster.views import EnvironmentView
-from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.senders import CheckRunSender, CommitReport, CommitStatusSender
 from coterie.forge.reporting.wanted import compute_wanted
-from coterie.forge.tokens import Token
 from daemon.forge.test_people import DEPLOY, World
 from daemon.forge.test_people import github as github
 from daemon.forge.test_people import world as world

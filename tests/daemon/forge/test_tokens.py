@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.forge.credentials.tokens import Token, find_token
 from coterie.forge.hosts import parse_host
-from coterie.forge.tokens import Token, find_token
 
 GH = """#!/bin/sh
 [ "$*" = "auth token --hostname github.com" ] || { echo "no oauth token found for $4" >&2; exit 1; }

@@ -12,7 +12,7 @@ from coterie.system.disk import DiskFailed
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from support.git_repository import WorkTree
 from support.repository_harness import WORKFLOWS_DIR, RepositoryHarness
 

@@ -17,7 +17,7 @@ from coterie.actions.runner.service.http import (
     HttpRequest,
     ToolkitHttpError,
 )
-from coterie.forge.repositories.pushers import read_webhook_pushers
+from coterie.forge.events.pushers import read_webhook_pushers
 from coterie.forge.sync.webhook import WebhookServer, is_signed
 
 SECRET = b"It's a Secret to Everybody"

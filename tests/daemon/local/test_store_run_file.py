@@ -8,7 +8,7 @@ from coterie.actions.runner.output.step_records import StepResult
 from coterie.app.local.request import RunRequest
 from coterie.app.local.store.run_file import SavedJob, SavedRun, load_run
 from coterie_protocols.errors import NotFound
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 
 
 @pytest.fixture

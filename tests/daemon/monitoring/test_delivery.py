@@ -18,7 +18,7 @@ from coterie.features.monitoring.notifications.notification import (
     build_test_notification,
 )
 from coterie.features.monitoring.notifications.targets import INSTALL_HINT, parse_target
-from coterie.forge.api import http_client
+from coterie.forge.client.api import http_client
 from coterie.forge.sync.webhook import is_signed
 from coterie_protocols.errors import UserError
 from support.fake_web_server import HttpRequest, Reply, serve_fake_web

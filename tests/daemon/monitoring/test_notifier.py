@@ -22,7 +22,7 @@ from coterie.features.monitoring.notifications.result_changes import Notificatio
 from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.clock.ops import Note, RunFacts
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.local_singleton_tasks import LocalSingletonTasks
 from support.service_harness import ServiceHarness

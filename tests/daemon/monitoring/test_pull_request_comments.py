@@ -21,7 +21,7 @@ from coterie.features.monitoring.notifications.pull_request_comments import (
     format_comment,
 )
 from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.hosts import parse_owner
 from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie_protocols.clock.ops import Status

@@ -9,7 +9,7 @@ from coterie.features.monitoring.notifications.notification import JOBS_MAX, bui
 from coterie.features.monitoring.notifications.result_changes import ResultChange, WorkflowSubject
 from coterie.features.monitoring.notifications.summarizer import LINES_MAX, ChangeSummarizer
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.scheduling.step_records import Annotation, FailedTest
+from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest
 from support.fake_daemon import RUN, T0, T1, FakeDaemon, make_job_view, make_run_view
 
 EXITED = "Process completed with exit code 3."

@@ -10,11 +10,11 @@ from coterie.node.ports.network import Unreachable
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.clock.submission import RULES_V3
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.call_tasks import format_opening_name
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.planning.call_tasks import format_opening_name
+from coterie_protocols.workflow.planning.task_specs import format_placeholder_id
 from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
-from coterie_protocols.workflow.task_specs import format_placeholder_id
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, run_of, spec
 from simulation.memory_files import MemoryFiles
 from support.oidc_harness import FETCHED, ISSUER, MAIN, REPOSITORY, build_notes, build_signer, plan_run, read_claims

@@ -12,8 +12,8 @@ from coterie.actions.source.extraction import read_source_file
 from coterie.actions.source.tree import pack_for_run
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import DeniedByPolicy, Policy
-from coterie_protocols.workflow.action_lock import LOCK_FILE, read_action_lock_untrusted
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.syntax.action_lock import LOCK_FILE, read_action_lock_untrusted
 from daemon.runner.test_action_sources import HELLO, git
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 

@@ -17,9 +17,9 @@ from coterie.actions.runner.actions.action_git import FETCH_S_MAX
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.fake_web_server import Reply, serve_fake_web

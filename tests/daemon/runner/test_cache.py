@@ -13,9 +13,9 @@ from coterie.actions.runner.caches import compute_cache_version, find_matching_c
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
-from coterie_protocols.workflow.cache_scopes import SCOPE_CHARS_MAX
+from coterie_protocols.workflow.authority.cache_scopes import SCOPE_CHARS_MAX
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import RunnerHarness
 

@@ -17,7 +17,7 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_e
 from coterie.actions.runner.steps.step_use import JobStepFailed
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie.system.machine import get_architecture
-from coterie_protocols.scheduling.step_records import decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
 from support.container_engine import IMAGE, require_container_engine
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow

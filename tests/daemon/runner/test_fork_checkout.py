@@ -7,7 +7,7 @@ import pytest
 
 from coterie.actions.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Json
 from support.checkout_harness import CheckoutHarness, run_git
 from support.runner_harness import RunnerHarness, make_single_job_workflow

@@ -10,7 +10,7 @@ import pytest
 from coterie.actions.runner.output.matcher_file import BadMatcher, estimate_expanded_chars, read_matchers
 from coterie.actions.runner.output.step_records import StepRecords, StepResult
 from coterie.actions.runner.steps.environment_files import parse_key_values, parse_paths, prepend_paths
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 from support.growth import WorkloadFactory, has_linear_cpu_time, has_linear_line_count
 
 

@@ -12,7 +12,7 @@ from coterie.actions.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.actions.sandbox.isolation.isolation import Confinement
 from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.step_records import Annotation, decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import Annotation, decode_steps_untrusted
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 

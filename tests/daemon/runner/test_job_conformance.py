@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from coterie_protocols.clock.ops import Status
-from coterie_protocols.scheduling.step_records import StepRecord, decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import StepRecord, decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
 from support.github_cases import CASES, FILES, JobCase
 from support.runner_harness import RunnerHarness

@@ -20,7 +20,7 @@ from coterie.actions.sandbox.isolation import rootless_overlay
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.results import format_timeout
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from support.runner_harness import NO_SERVICES, SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 SETTINGS = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE)

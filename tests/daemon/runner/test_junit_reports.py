@@ -10,7 +10,7 @@ import trio
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.reports import junit
 from coterie.actions.runner.reports.junit import ReportReader
-from coterie_protocols.scheduling.step_records import (
+from coterie_protocols.scheduling.tasks.step_records import (
     FAILED_TESTS_MAX,
     MESSAGE_CHARS_MAX,
     JobSteps,

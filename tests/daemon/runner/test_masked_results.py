@@ -8,9 +8,13 @@ from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.runs.job_evaluator import JobEvaluator
 from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.step_records import LOCATION_CHARS_MAX, MESSAGE_CHARS_MAX, decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import (
+    LOCATION_CHARS_MAX,
+    MESSAGE_CHARS_MAX,
+    decode_steps_untrusted,
+)
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import RunnerHarness
 

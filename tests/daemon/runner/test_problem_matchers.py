@@ -14,7 +14,7 @@ from coterie.actions.runner.output.problem_matchers import ProblemMatchers
 from coterie.actions.runner.output.step_records import StepOutput
 from coterie.actions.runner.output.workflow_commands import CommandReader
 from coterie.actions.runner.steps.step_use import StepEffects
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 
 GCC: dict[str, object] = {
     "regexp": r"^(.+?):(\d+):(\d+):\s+(warning|error|note):\s+(.*)$",

@@ -14,7 +14,7 @@ import pytest
 from coterie.actions.runner.containers.engine import Engine
 from coterie.actions.sandbox.isolation.isolation import Level
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from daemon.runner.test_containers import TIMEOUT_S, make_harness
 from support.container_engine import require_container_engine
 from support.runner_harness import RunnerHarness, make_single_job_workflow

@@ -30,10 +30,10 @@ from coterie_protocols.clock.ops import Cache, Done
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.errors import UserError
 from coterie_protocols.results import NeedResult
-from coterie_protocols.scheduling.reruns import to_task_result
-from coterie_protocols.scheduling.reuse import find_run_obstacle
-from coterie_protocols.workflow.cache_scopes import format_cache_scope
-from coterie_protocols.workflow.privileged_jobs import find_artifact_reader, list_privileged_jobs
+from coterie_protocols.scheduling.runs.reruns import to_task_result
+from coterie_protocols.scheduling.runs.reuse import find_run_obstacle
+from coterie_protocols.workflow.authority.cache_scopes import format_cache_scope
+from coterie_protocols.workflow.authority.privileged_jobs import find_artifact_reader, list_privileged_jobs
 from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.nightly import mark_nightly

@@ -13,9 +13,9 @@ from coterie.actions.runner.runs.workflow_instance import MatrixJob, RunValues, 
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Call, Concurrency, PlannedJob, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.run_options import select_jobs
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.run_options import select_jobs
 
 CALL = Call("./called.yml")
 

@@ -17,7 +17,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import ConcurrencyGroup
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.encoding import Cid
-from coterie_protocols.scheduling.step_records import decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
 from support.runner_harness import (
     RUN,

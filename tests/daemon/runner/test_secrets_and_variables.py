@@ -9,11 +9,11 @@ from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH, filter_envi
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, ScopedValues, seal
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, ScopedValues, seal
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 WORKER, SUBMITTER, OTHER_PEER = (SigningKey(bytes([number] * 32)) for number in range(3))

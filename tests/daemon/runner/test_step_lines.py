@@ -3,7 +3,7 @@
 from coterie.actions.runner.output.step_lines import StepLines
 from coterie.cluster.overview.log_index import LogIndex, build_groups, find_failure_line
 from coterie.cluster.views import StepView
-from coterie_protocols.scheduling.step_records import LINE_RANGES_MAX, LineRange
+from coterie_protocols.scheduling.tasks.step_records import LINE_RANGES_MAX, LineRange
 
 TIME = "2026-01-01T00:00:00.000Z"
 

@@ -6,7 +6,12 @@ from typing import Any
 import pytest
 
 from coterie.actions.runner.output.step_records import SUMMARIES_CHARS_MAX, StepRecords, StepResult
-from coterie_protocols.scheduling.step_records import SUMMARY_CHARS_MAX, Annotation, StepRecord, decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import (
+    SUMMARY_CHARS_MAX,
+    Annotation,
+    StepRecord,
+    decode_steps_untrusted,
+)
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 

@@ -12,7 +12,7 @@ from coterie.actions.runner.output.problem_matchers import ProblemMatchers
 from coterie.actions.runner.output.step_records import StepOutput
 from coterie.actions.runner.output.workflow_commands import CommandReader, WorkflowCommand, parse_command
 from coterie.actions.runner.steps.step_use import StepEffects
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 
 CONFORMANCE = CONFORMANCE_DIR / "runner_commands.json"
 

@@ -7,7 +7,7 @@ import pytest
 
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.effects import NeedResult
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from support.runner_harness import RunnerHarness
 
 

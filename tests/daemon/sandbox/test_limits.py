@@ -23,7 +23,7 @@ from coterie.actions.sandbox.processes.shared_memory import (
     get_shm_identity,
     read_segment_sizes,
 )
-from coterie_protocols.scheduling.step_records import decode_steps_untrusted
+from coterie_protocols.scheduling.tasks.step_records import decode_steps_untrusted
 from support.runner_harness import SHORT_GRACE, RunnerHarness, is_alive, make_single_job_workflow, wait_for_number
 
 MIB = 1024**2

@@ -21,7 +21,7 @@ from coterie.app.runner_settings import build_strict_settings
 from coterie.settings.settings import Settings
 from coterie_protocols.policy import DeniedByPolicy, Policy
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from namespaces.lab import Lab, Machine, require_lab
 from support.greeting_server import enter_network, serve_greeting
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow

@@ -15,9 +15,9 @@ from coterie.actions.source.git.repository_names import (
 from coterie.cli.workflow.file import read_git_facts
 from coterie.forge.repositories.directories import derive_repository_name
 from coterie.forge.repositories.git import open_repository
+from coterie_protocols.workflow.authority.repository_scope import get_repository_scope
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.repository_scope import get_repository_scope
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from support.git_repository import WorkTree
 
 PLAN = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: make}]}}", event="push")

@@ -6,7 +6,7 @@ import pytest
 
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.cli.workflow.file import read_git_facts
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
 from support.git_repository import WorkTree
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.source.requirements import SourceRequirements, find_requirements, uses_actions
-from coterie_protocols.workflow.secret_usage import may_read_token
+from coterie_protocols.workflow.secrets.secret_usage import may_read_token
 
 NOTHING, HISTORY = SourceRequirements(), SourceRequirements(full_history=True)
 DEEP_CHECKOUT = "{uses: actions/checkout@v5, with: {fetch-depth: 0}}"

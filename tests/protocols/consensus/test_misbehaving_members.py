@@ -22,10 +22,10 @@ from coterie_protocols.clock.ops import ATTEMPT_MAX, MS_MAX, RULES_V3, Concurren
 from coterie_protocols.clock.transitions import Observe, Transition
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling import run_decisions
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.finality import run_decisions
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.task_results import PredeterminedResults
+from coterie_protocols.scheduling.tasks.task_results import PredeterminedResults
 from coterie_protocols.stimuli import VotersChosen
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from coterie_protocols.sync.votes import Vote, VoteRequest

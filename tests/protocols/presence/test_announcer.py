@@ -13,7 +13,7 @@ from coterie_protocols.policy import POLICY_BYTES_MAX, Policy, policy_to_value
 from coterie_protocols.presence.announcer import HEARTBEATS_PER_LEASE, LABELS_BYTES_MAX, Announcer
 from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
 from coterie_protocols.presence.router import Router
-from coterie_protocols.scheduling.workers import select_announced_tags
+from coterie_protocols.scheduling.claims.workers import select_announced_tags
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, encode_message
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,

@@ -2,7 +2,7 @@
 
 from coterie_protocols.clock.ops import Claim, Release
 from coterie_protocols.effects import DuplicateIdentityChanged, Effect, SendOnAllConnections
-from coterie_protocols.replica.duplicate_identity import DETECTION_TTL_S, PROBE_INTERVAL_S
+from coterie_protocols.replica.members.duplicate_identity import DETECTION_TTL_S, PROBE_INTERVAL_S
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import Announcement, Probe, ProbeAck
 from protocols.builders import EventBuilder, claim, key, run_of, submit

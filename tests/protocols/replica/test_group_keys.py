@@ -3,7 +3,7 @@
 from coterie_protocols.clock.event import SEQ_MAX
 from coterie_protocols.effects import Effect, SaveGroupKey, UseAliases
 from coterie_protocols.membership.group_key import derive_alias, hash_former_members
-from coterie_protocols.replica.group_keys import OTHER_MEMBER_DELAY_S, ROTATION_INTERVAL_MS
+from coterie_protocols.replica.members.group_keys import OTHER_MEMBER_DELAY_S, ROTATION_INTERVAL_MS
 from coterie_protocols.stimuli import RemovalRequested
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import GROUP_KEYS_VERSION, GroupKey

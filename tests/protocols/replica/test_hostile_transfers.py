@@ -11,7 +11,7 @@ from coterie_protocols.clock.event import Event, create_signed_event
 from coterie_protocols.clock.horizon_parts import PART_AUTHORS_MAX, split_checkpoint
 from coterie_protocols.clock.ops import MS_MAX, Checkpoint, Note, Submit
 from coterie_protocols.effects import Disconnect, Effect, ReplaceLog, StageEvent
-from coterie_protocols.replica import state_transfer
+from coterie_protocols.replica.history import state_transfer
 from coterie_protocols.sync.messages import EventsPruned
 from protocols.builders import EventBuilder, claim, done, key, run_of, spec, submit
 from protocols.replica.test_pruning import checkpoint, make_history, make_retention_update, runs

@@ -8,7 +8,7 @@ import pytest
 from coterie_protocols.clock.event import Event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.clock.ops import Join, Rules
 from coterie_protocols.effects import Disconnect, Effect, Save, Send, SendEvents
-from coterie_protocols.replica.credentials import NON_MEMBER_EVENTS_MAX
+from coterie_protocols.replica.members.credentials import NON_MEMBER_EVENTS_MAX
 from coterie_protocols.stimuli import HandshakeCompleted, PeerConnected
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Announcement, Events, JoinRejected, PeerRecords, SyncDone

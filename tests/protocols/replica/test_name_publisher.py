@@ -2,7 +2,7 @@
 
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.effects import Save
-from coterie_protocols.replica.name_publisher import PUBLISH_DELAY_S
+from coterie_protocols.replica.members.name_publisher import PUBLISH_DELAY_S
 from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from protocols.builders import EventBuilder, key
 from protocols.replica_harness import ReplicaHarness, Timed

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import ReplaceLog, SendPartialSnapshot, StageEvent
-from coterie_protocols.replica import partial_snapshots
-from coterie_protocols.replica.log_replacement import LogReplacement
-from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
+from coterie_protocols.replica.history import partial_snapshots
+from coterie_protocols.replica.history.log_replacement import LogReplacement
+from coterie_protocols.replica.history.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.reaction import Reaction
 from protocols.builders import key
 from protocols.histories import KINDS, Move, Observer, small

@@ -20,8 +20,8 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.effects import Disconnect, Effect, Prune, ReplaceLog, Save
 from coterie_protocols.encoding import get_event_digest
-from coterie_protocols.replica import pruning
-from coterie_protocols.replica.pruning import PruningBlocker
+from coterie_protocols.replica.history import pruning
+from coterie_protocols.replica.history.pruning import PruningBlocker
 from coterie_protocols.stimuli import RetentionUpdated
 from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, EventsPruned, JoinRejected, SyncRequest
 from protocols.builders import EventBuilder, cancel, claim, done, key, register, run_of, spec, submit

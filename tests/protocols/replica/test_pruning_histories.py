@@ -12,10 +12,10 @@ from coterie_protocols.clock.ops import Checkpoint, Role
 from coterie_protocols.effects import ReplaceLog, StageEvent
 from coterie_protocols.encoding import Cid
 from coterie_protocols.presence.presence import Presence, SuspicionTracker
-from coterie_protocols.replica import pruning
-from coterie_protocols.replica.credentials import Credentials
-from coterie_protocols.replica.log_replacement import LogReplacement
-from coterie_protocols.replica.pruning import Pruner
+from coterie_protocols.replica.history import pruning
+from coterie_protocols.replica.history.log_replacement import LogReplacement
+from coterie_protocols.replica.history.pruning import Pruner
+from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import Instant, RetentionUpdated

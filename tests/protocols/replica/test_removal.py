@@ -12,7 +12,7 @@ from coterie_protocols.clock.ops import Claim, Genesis, Join, RecoveryKey, Remov
 from coterie_protocols.effects import Effect, LocalPeerRemoved, MembershipRejected, Reply, SendRemovalNotice, StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
-from coterie_protocols.replica.revoked_joins import FALLBACK_DELAY_S, GOOD_FAITH_PERIOD_MS
+from coterie_protocols.replica.members.revoked_joins import FALLBACK_DELAY_S, GOOD_FAITH_PERIOD_MS
 from coterie_protocols.stimuli import (
     PeerConnected,
     RecoveryKeyCreated,

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Op, Register, Rerun, Submit, TriggerKey
-from coterie_protocols.replica.replay_after_restore import RestoreReplay
+from coterie_protocols.replica.history.replay_after_restore import RestoreReplay
 from protocols.builders import EventBuilder, cancel, claim, done, register, run_of, submit
 from protocols.histories import Observer
 

@@ -19,8 +19,8 @@ from coterie_protocols.effects import (
     SendPartialSnapshot,
     StartTask,
 )
-from coterie_protocols.replica import partial_snapshots, pruning
-from coterie_protocols.replica.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
+from coterie_protocols.replica.history import partial_snapshots, pruning
+from coterie_protocols.replica.history.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
 from coterie_protocols.stimuli import PeerDisconnected, RetentionUpdated
 from coterie_protocols.sync.messages import ClockChunk, ClockChunkRequest, EventsPruned, JoinRejected, SyncRequest
 from protocols.builders import PLAN, EventBuilder, cancel, claim, done, key, register, run_of, submit

@@ -18,8 +18,8 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.effects import Effect, Reply, Save, StartTask
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_approval, get_gate
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, Gate, get_approval, get_gate
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
 from protocols.builders import EventBuilder, claim, done, expand, key, release, run_of, spec, submit
 from protocols.replica_harness import ReplicaHarness, of, scheduling

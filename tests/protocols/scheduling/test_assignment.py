@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.assignment import (
+from coterie_protocols.scheduling.claims.assignment import (
     HASH_BITS,
     combine_hashes,
     compute_claim_order,

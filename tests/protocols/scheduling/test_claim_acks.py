@@ -6,7 +6,7 @@ from coterie_protocols.clock.ops import Claim, Release
 from coterie_protocols.effects import Effect, StartTask
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.replica.offer_acks import ANSWER_S_MAX
-from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX
+from coterie_protocols.scheduling.claims.claim_acks import ACK_WAIT_S_MAX
 from coterie_protocols.stimuli import DrainRequested, PolicyChanged
 from coterie_protocols.sync.messages import FINALITY_VERSION, ClaimAck, ClaimQuery, OfferAck, OfferQuery
 from protocols.builders import key, spec

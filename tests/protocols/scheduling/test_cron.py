@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.scheduling.cron import check_schedule, find_last_times, find_next_time
+from coterie_protocols.scheduling.triggers.cron import check_schedule, find_last_times, find_next_time
 
 BERLIN = "Europe/Berlin"
 

@@ -6,8 +6,8 @@ import pytest
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, TaskSpec
-from coterie_protocols.scheduling.deadlocks import break_deadlock
-from coterie_protocols.workflow.call_tasks import add_locks
+from coterie_protocols.scheduling.concurrency.deadlocks import break_deadlock
+from coterie_protocols.workflow.planning.call_tasks import add_locks
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from protocols.scheduling.test_groups import complete_task, get_wait_reason
 from protocols.scheduling.test_state import observe

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.clock.ops import Rules, Submit
-from coterie_protocols.scheduling.loaded_runs import RELOADED_MAX
+from coterie_protocols.scheduling.runs.loaded_runs import RELOADED_MAX
 from protocols.builders import EventBuilder, cancel, claim, done, key, run_of, spec, submit
 from protocols.histories import History, Move, Observer, moves, random_moves
 

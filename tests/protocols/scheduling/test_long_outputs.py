@@ -9,8 +9,8 @@ from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, OUTPUTS_MAX
 from coterie_protocols.effects import LargeOutputRef
 from coterie_protocols.encoding import blob_cid_from_digest
-from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, split_outputs
-from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted, encode_steps
+from coterie_protocols.scheduling.tasks.long_outputs import resolve_long_outputs, split_outputs
+from coterie_protocols.scheduling.tasks.step_records import JobSteps, decode_steps_untrusted, encode_steps
 from protocols.builders import done, spec
 from protocols.scheduling.test_run import Case
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.priority_queue import AGING_S
-from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
+from coterie_protocols.scheduling.claims.open_tasks import OpenTask, OpenTasks, TaskKey
+from coterie_protocols.scheduling.claims.workers import LocalWorkers, WorkerTaskQueues
 from coterie_protocols.scheduling.settings import MemberLimits
-from coterie_protocols.scheduling.workers import LocalWorkers, WorkerTaskQueues
 from coterie_protocols.sync.messages import MemberUsage
 from protocols.builders import key
 

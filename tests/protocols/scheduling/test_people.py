@@ -11,7 +11,7 @@ from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import Reply
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.approval import Gate, get_gate
+from coterie_protocols.scheduling.authority.approval import Gate, get_gate
 from coterie_protocols.stimuli import ApprovalDecided, RunCancelled, RunSubmitted
 from coterie_protocols.sync.messages import FINALITY_VERSION
 from protocols.builders import EventBuilder, claim, done, expand, key, run_of, spec, submit

@@ -10,8 +10,8 @@ from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Claim, Done, Rerun, Role, RunId, Status, Submit, TaskSpec
 from coterie_protocols.effects import Broadcast, StartTask
 from coterie_protocols.results import expand_with_dependents
-from coterie_protocols.scheduling.reruns import build_rerun_specs, get_next_attempt, select_tasks_to_rerun
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.reruns import build_rerun_specs, get_next_attempt, select_tasks_to_rerun
+from coterie_protocols.scheduling.runs.run import Run
 from protocols.builders import EventBuilder, claim, done, expand, run_of, spec, submit
 from protocols.replica_harness import ReplicaHarness, broadcasts, of, scheduling, untimed
 

@@ -6,9 +6,9 @@ import pytest
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import RULES_V2, RULES_V3, TASKS_MAX, Status, TaskSpec
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import compute_run_id
-from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskView
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
+from coterie_protocols.scheduling.tasks.task import ATTEMPTS_LOST_MAX, TaskView
 from protocols.builders import EventBuilder, cancel, claim, done, release, run_of, spec, submit
 from protocols.histories import Observer
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import Rerun, RunFacts
-from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs, to_numeric_id
+from coterie_protocols.scheduling.runs.run_numbers import compute_next_number, find_runs, to_numeric_id
 from coterie_protocols.workflow.expressions import to_text
 from protocols.builders import EventBuilder, run_of, submit
 from protocols.histories import Observer

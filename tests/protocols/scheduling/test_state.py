@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from coterie_protocols.clock.event import Event
 from coterie_protocols.merkle_clock import MerkleClock
 from coterie_protocols.scheduling.state import Touched
-from coterie_protocols.scheduling.task import TaskView
+from coterie_protocols.scheduling.tasks.task import TaskView
 from protocols.builders import EventBuilder
 from protocols.histories import COMPETING_CLAIMS, History, Move, Observer, moves, random_moves
 from protocols.naive import ReferenceState

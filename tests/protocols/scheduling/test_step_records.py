@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.scheduling.step_records import (
+from coterie_protocols.scheduling.tasks.step_records import (
     Annotation,
     JobSteps,
     StepRecord,

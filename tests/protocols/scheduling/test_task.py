@@ -2,8 +2,8 @@
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ExecutionGuarantee, Status
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskAttemptState, TaskView
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import ATTEMPTS_LOST_MAX, TaskAttemptState, TaskView
 from protocols.builders import EventBuilder, claim, done, key, release, run_of, spec, submit
 from protocols.histories import Observer
 from protocols.naive import ReferenceState

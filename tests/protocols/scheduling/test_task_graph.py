@@ -2,7 +2,7 @@
 
 from coterie_protocols.clock.ops import TASKS_MAX, Done, Expand, TaskSpec
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling.task_graph import EXPANSION_DEPTH_MAX, TaskGraph, expand_tasks
+from coterie_protocols.scheduling.tasks.task_graph import EXPANSION_DEPTH_MAX, TaskGraph, expand_tasks
 from coterie_protocols.stimuli import TaskEnded, TaskResult
 from protocols.builders import EventBuilder, claim, done, expand, run_of, spec, submit
 from protocols.replica_harness import of

@@ -7,10 +7,10 @@ import pytest
 from coterie_protocols.clock.decisions import Discard
 from coterie_protocols.clock.ops import TASKS_MAX, TaskSpec
 from coterie_protocols.clock.submission import RULES_V3
-from coterie_protocols.scheduling.task_inputs import InputHasher, describe_inputs, find_stale_results
-from coterie_protocols.scheduling.task_results import build_result_ops
+from coterie_protocols.scheduling.tasks.task_inputs import InputHasher, describe_inputs, find_stale_results
+from coterie_protocols.scheduling.tasks.task_results import build_result_ops
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.call_tasks import split_call
+from coterie_protocols.workflow.planning.call_tasks import split_call
 from protocols.builders import EventBuilder, claim, done, expand, run_of, spec, submit
 from protocols.scheduling.test_state import observe
 

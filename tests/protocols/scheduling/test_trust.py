@@ -6,10 +6,10 @@ import pytest
 
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.submission import RunFacts
-from coterie_protocols.scheduling.trust import find_untrusted_origin, get_declared_origin
+from coterie_protocols.scheduling.authority.trust import find_untrusted_origin, get_declared_origin
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 FETCHED = Provenance("r1", "github", is_added=True, is_fetched=True)
 MAIN, MERGE, BUMP = "refs/heads/main", "refs/pull/1/merge", "dependabot/pip/trio-1"

@@ -8,7 +8,7 @@ from coterie_protocols.clock.ops import Claim, Release, Submit
 from coterie_protocols.effects import Effect, Reply, StartTask, StopTask
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.policy import Policy
-from coterie_protocols.scheduling.workers import (
+from coterie_protocols.scheduling.claims.workers import (
     SINGLETON_TAG_PREFIX,
     accepts_tags,
     build_worker_task,

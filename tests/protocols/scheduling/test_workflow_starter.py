@@ -19,10 +19,10 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.effects import Effect, Reply, StartWorkflow
 from coterie_protocols.presence.member_clocks import READING_AGE_S_MAX, MemberClocks
-from coterie_protocols.scheduling import workflow_starter
-from coterie_protocols.scheduling.assignment import hash_task, rank
-from coterie_protocols.scheduling.run_records import compute_run_id
-from coterie_protocols.scheduling.workflow_starter import (
+from coterie_protocols.scheduling.claims.assignment import hash_task, rank
+from coterie_protocols.scheduling.runs.run_records import compute_run_id
+from coterie_protocols.scheduling.triggers import workflow_starter
+from coterie_protocols.scheduling.triggers.workflow_starter import (
     ATTEMPTS_MAX,
     CATCH_UP_MAX,
     RETRY_S,

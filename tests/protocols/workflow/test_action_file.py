@@ -2,8 +2,8 @@
 
 import pytest
 
-from coterie_protocols.workflow.action_file import read_action_untrusted
 from coterie_protocols.workflow.diagnostics import UnplannableWorkflow
+from coterie_protocols.workflow.syntax.action_file import read_action_untrusted
 
 
 @pytest.mark.parametrize(

@@ -3,12 +3,17 @@
 import pytest
 
 from coterie_protocols.errors import InvalidWorkflow
-from coterie_protocols.workflow.calls import find_called_workflows, resolve_call
-from coterie_protocols.workflow.deferred_jobs import add_called_labels, evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
-from coterie_protocols.workflow.plan import UnplannableWorkflow, plan_workflow
+from coterie_protocols.workflow.planning.calls import find_called_workflows, resolve_call
+from coterie_protocols.workflow.planning.deferred_jobs import (
+    add_called_labels,
+    evaluate_call_arguments,
+    expand_job,
+    plan_call,
+)
+from coterie_protocols.workflow.planning.plan import UnplannableWorkflow, plan_workflow
+from coterie_protocols.workflow.planning.static_contexts import build_static_github_context
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import build_static_github_context
 
 MAIN = """
 on: push

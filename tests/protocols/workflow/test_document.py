@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.workflow.document import (
+from coterie_protocols.workflow.blobs.document import (
     SUBMISSION_BYTES_MAX,
     decode_submission_untrusted,
     encode_submission,
@@ -32,8 +32,8 @@ from coterie_protocols.workflow.model import (
     Submission,
     Trigger,
 )
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.plan_report import plan_to_json
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan_report import plan_to_json
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 TEXT = """

@@ -4,16 +4,20 @@ import pytest
 
 from coterie_protocols.errors import BadMessage, InvalidWorkflow
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.approval import Gate
-from coterie_protocols.scheduling.trust import is_from_fork
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.environment_rules import EnvironmentRules, parse_rules_untrusted, serialize_rules
-from coterie_protocols.workflow.environments import build_gates, get_denial_reason, restrict_environments
-from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
+from coterie_protocols.scheduling.authority.approval import Gate
+from coterie_protocols.scheduling.authority.trust import is_from_fork
+from coterie_protocols.workflow.authority.environment_rules import (
+    EnvironmentRules,
+    parse_rules_untrusted,
+    serialize_rules,
+)
+from coterie_protocols.workflow.authority.environments import build_gates, get_denial_reason, restrict_environments
+from coterie_protocols.workflow.authority.job_authority import JobAuthority, derive_authority
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.task_specs import build_task_specs
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.task_specs import build_task_specs
 
 ANNA, BERT = PeerId("anna"), PeerId("bert")
 MAIN = RunMetadata(ref="refs/heads/main")

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.workflow.filter_pattern import (
+from coterie_protocols.workflow.events.filter_pattern import (
     PATTERN_CHARS_MAX,
     BadFilterPattern,
     find_ignoring_pattern,

@@ -3,8 +3,8 @@
 import pytest
 
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.inputs import resolve_inputs
 from coterie_protocols.workflow.model import InputSpec
+from coterie_protocols.workflow.planning.inputs import resolve_inputs
 
 SPECS = {
     "Name": InputSpec(required=True),

@@ -7,16 +7,16 @@ from typing import NamedTuple
 import pytest
 
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.workflow.deferred_jobs import plan_call
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
-from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS
-from coterie_protocols.workflow.job_authority import JobAuthority, confirm_provenance, derive_authority
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.job_access import FULL_CACHE_ACCESS
+from coterie_protocols.workflow.authority.job_authority import JobAuthority, confirm_provenance, derive_authority
+from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.deferred_jobs import plan_call
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
-from coterie_protocols.workflow.shared_values import SharedRecord, SharedSelection
-from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord, SharedSelection
 
 FETCHED = Provenance("r", "github", is_added=True, is_fetched=True)
 SUBMITTED, PULL = replace(FETCHED, is_fetched=False), replace(FETCHED, pull_request=1)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.workflow.matrix import COMBINATIONS_MAX, MatrixError, expand_matrix
+from coterie_protocols.workflow.planning.matrix import COMBINATIONS_MAX, MatrixError, expand_matrix
 
 
 def list_combinations(matrix: Any) -> list[Any]:

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.workflow.model import Defaults, Expr, InputSpec, Position, Trigger
-from coterie_protocols.workflow.parser import JobFile, WorkflowFile, parse_workflow_untrusted
+from coterie_protocols.workflow.syntax.parser import JobFile, WorkflowFile, parse_workflow_untrusted
 
 JOB = "jobs: {j: {runs-on: x, steps: [{run: a}]}}"
 

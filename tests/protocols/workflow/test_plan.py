@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.model import Concurrency, Expr, Plan, PlannedJob, Strategy
-from coterie_protocols.workflow.plan import UnplannableWorkflow, parse_triggers, plan_workflow
+from coterie_protocols.workflow.planning.plan import UnplannableWorkflow, parse_triggers, plan_workflow
 from support.growth import has_linear_line_count
 
 STEPS = "steps: [{run: a}]"

@@ -2,11 +2,11 @@
 
 import pytest
 
-from coterie_protocols.scheduling.trust import is_from_fork
+from coterie_protocols.scheduling.authority.trust import is_from_fork
+from coterie_protocols.workflow.events.pull_requests import SYNTHETIC_NUMBER_MIN, build_pull_request_payload
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.pull_requests import SYNTHETIC_NUMBER_MIN, build_pull_request_payload
+from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 GIT = RunMetadata(
     sha="b" * 40,

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.workflow.registration import (
+from coterie_protocols.workflow.blobs.registration import (
     RegisteredWorkflow,
     decode_registration_untrusted,
     encode_registration,

@@ -4,9 +4,9 @@ import pytest
 
 from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup
 from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.workflow.authority.repository_scope import may_follow, scope_group
 from coterie_protocols.workflow.model import RunOptions, Submission
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.repository_scope import may_follow, scope_group
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 ADDED = Provenance("a1", "gitea", is_added=True, is_fetched=True)

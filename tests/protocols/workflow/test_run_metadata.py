@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import PAUSE_S_MAX
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.registration import (
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.blobs.registration import (
     RegisteredWorkflow,
     decode_registration_untrusted,
     encode_registration,
 )
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 FORK = Provenance("a1", "gitea", "https://git.example.org/acme/app.git", is_fetched=True, is_fork=True, pull_request=7)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.script_injection import find_script_injections
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.syntax.script_injection import find_script_injections
 
 FILE = """on: [issues, push]
 jobs:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage, NotARecipient
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
 from protocols.builders import key
 
 RANDOM = bytes(range(RANDOM_BYTES))

@@ -5,7 +5,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.workflow.plan import compute_stages, find_cycles
+from coterie_protocols.workflow.planning.plan import compute_stages, find_cycles
 
 
 def test_a_stage_is_the_longest_chain_of_needs() -> None:

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.tags import (
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.syntax.tags import (
     WORDS_MAX,
     Tag,
     UnknownTag,

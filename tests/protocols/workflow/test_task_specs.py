@@ -7,12 +7,12 @@ import pytest
 from coterie_protocols.clock.ops import ACTIONS_MAX, ConcurrencyGroup, RunFacts, TaskSpec
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.names import qualify_name
-from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.cleanup_jobs import may_run_after_cancellation
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.run_options import is_other_platform
+from coterie_protocols.workflow.planning.task_specs import build_run_facts, build_task_specs, limit_run_facts
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.run_options import is_other_platform
-from coterie_protocols.workflow.task_specs import build_run_facts, build_task_specs, limit_run_facts
 
 TEXT = """
 on: push

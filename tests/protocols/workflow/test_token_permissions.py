@@ -1,14 +1,14 @@
 import pytest
 
-from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.token_permissions import (
+from coterie_protocols.workflow.authority.token_permissions import (
     DEFAULT_PERMISSIONS,
     WRITE_ALL,
     get_default_permissions,
     resolve_permissions,
 )
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 
 @pytest.mark.parametrize(

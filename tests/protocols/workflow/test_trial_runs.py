@@ -1,11 +1,11 @@
 """Tests that a run with uncommitted changes is marked, and does not disturb the runs of commits."""
 
 from coterie_protocols.clock.ops import ConcurrencyGroup
+from coterie_protocols.workflow.authority.repository_scope import scope_group
 from coterie_protocols.workflow.model import RunOptions, Submission
-from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.repository_scope import scope_group
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.task_specs import build_run_facts
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.task_specs import build_run_facts
 
 PLAN = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: y}]}}", event="push")
 GIT = RunMetadata(sha="a" * 40, origin="github.com/acme/app")

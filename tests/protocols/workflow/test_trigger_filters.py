@@ -2,8 +2,8 @@ from typing import Any
 
 import pytest
 
+from coterie_protocols.workflow.events.trigger_filters import TriggerDecision, decide, match_trigger
 from coterie_protocols.workflow.model import Trigger
-from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide, match_trigger
 
 MAIN = {"ref": "refs/heads/main"}
 TAG = {"ref": "refs/tags/v1"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage, resolve_for_environment
+from coterie_protocols.workflow.secrets.secret_usage import ALL, find_secret_usage, resolve_for_environment
 
 
 def used(step: str) -> set[str]:

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.workflow.model import Position
-from coterie_protocols.workflow.yaml_nodes import Mapping, Node, Scalar, Sequence, descend
-from coterie_protocols.workflow.yaml_reader import ALIASED_NODES_MAX, read_yaml_untrusted
-from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
+from coterie_protocols.workflow.syntax.yaml_nodes import Mapping, Node, Scalar, Sequence, descend
+from coterie_protocols.workflow.syntax.yaml_reader import ALIASED_NODES_MAX, read_yaml_untrusted
+from coterie_protocols.workflow.syntax.yaml_text import FILE_BYTES_MAX
 
 
 def plain(node: Node) -> Any:

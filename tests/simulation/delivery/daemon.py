@@ -23,7 +23,8 @@ from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.features.migration.audit import Auditor
 from coterie.features.people.actions import PersonActions
 from coterie.features.people.comment_commands import CommentCommands
-from coterie.forge.repositories import commit_files, dispatch, pushes
+from coterie.forge.events import pushes
+from coterie.forge.repositories import commit_files, dispatch
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.sync import added_list
@@ -36,8 +37,8 @@ from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.approval import APPROVAL_JOB
-from coterie_protocols.workflow.task_specs import format_placeholder_id
+from coterie_protocols.scheduling.authority.approval import APPROVAL_JOB
+from coterie_protocols.workflow.planning.task_specs import format_placeholder_id
 from simulation import runner
 from simulation.delivery.forge import URL, Document
 from simulation.delivery.git import Mirror

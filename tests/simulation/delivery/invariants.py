@@ -13,10 +13,10 @@ import trio
 
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.consensus.paxos import has_enough_votes
-from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.trigger_filters import get_string_at
+from coterie_protocols.scheduling.finality.confirmations import CONFIRMATION_WAIT_S
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from simulation.delivery.daemon import list_reachable
 from simulation.delivery.forge import MAIN, ModelForge
 from simulation.delivery.workflows import DEPLOYMENT_JOB, list_expected_workflows

@@ -9,7 +9,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 
-from coterie.forge.app_key import AppKey
+from coterie.forge.credentials.app_key import AppKey
 from support.fake_web_server import Reply
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 import httpx
 
-from coterie.forge.app_key import AppKey
-from coterie.forge.app_manifest import PERMISSIONS
+from coterie.forge.credentials.app_key import AppKey
+from coterie.forge.credentials.app_manifest import PERMISSIONS
 from coterie.system.wall_clock import unix_ms
 from support.fake_forge import apps
 from support.fake_forge.descriptions import ApiDescription, match_route

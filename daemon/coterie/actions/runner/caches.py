@@ -12,7 +12,7 @@ from coterie.node.ports.tasks import ArtifactStore
 from coterie_protocols.clock.job_files import Cache, is_same_cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Submission
 
 if TYPE_CHECKING:

@@ -13,10 +13,10 @@ from coterie_protocols.clock.ops import Placement, RunFacts
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
-from coterie_protocols.workflow.task_specs import build_run_facts
+from coterie_protocols.workflow.planning.task_specs import build_run_facts
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted
 
 CACHED_MAX: Final = 16
 CACHED_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -34,16 +34,16 @@ from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.policy import DeniedByPolicy, TaskFacts, find_policy_violation
-from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, split_outputs
-from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted
-from coterie_protocols.scheduling.task_facts import get_job_tags
+from coterie_protocols.scheduling.claims.task_facts import get_job_tags
+from coterie_protocols.scheduling.tasks.long_outputs import resolve_long_outputs, split_outputs
+from coterie_protocols.scheduling.tasks.step_records import JobSteps, decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.environments import accepts_approval
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.environments import accepts_approval
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.repository_scope import scope_tasks
 from coterie_protocols.workflow.model import Expr, Submission
-from coterie_protocols.workflow.repository_scope import scope_tasks
-from coterie_protocols.workflow.secret_usage import ScopedValues
-from coterie_protocols.workflow.task_specs import format_environment
+from coterie_protocols.workflow.planning.task_specs import format_environment
+from coterie_protocols.workflow.secrets.secret_usage import ScopedValues
 
 _FALSE_PLACEHOLDER: Final = TaskResult("failure", reason="the task is a placeholder, but the plan has steps for it")
 """A submitter can mark any task as one. Placeholders are exempt from parts of the policy, and gates from all of it."""

@@ -17,8 +17,8 @@ from coterie.actions.runner.jobs.contexts import JobConfig
 from coterie.actions.sandbox.isolation.isolation import Isolation
 from coterie.actions.sandbox.workspace import remove_or_warn
 from coterie_protocols.names import Cid
-from coterie_protocols.workflow.job_access import CacheAccess
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_access import CacheAccess
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 
 SPARES_DIR: Final = "spares"
 SPARES_MAX: Final = 16

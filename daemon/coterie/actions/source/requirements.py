@@ -14,12 +14,12 @@ from typing import Final
 
 from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.action_file import ActionFile, Composite, read_action_untrusted
-from coterie_protocols.workflow.action_lock import LOCK_FILE
-from coterie_protocols.workflow.action_reference import LocalAction, RepositoryAction, SelfAction, read_reference
-from coterie_protocols.workflow.calls import LOCAL_PREFIXES
 from coterie_protocols.workflow.model import Step
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.planning.calls import LOCAL_PREFIXES
+from coterie_protocols.workflow.syntax.action_file import ActionFile, Composite, read_action_untrusted
+from coterie_protocols.workflow.syntax.action_lock import LOCK_FILE
+from coterie_protocols.workflow.syntax.action_reference import LocalAction, RepositoryAction, SelfAction, read_reference
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 LOCAL_FILES_MAX: Final = 500
 """The maximum number of local actions, and of called workflows, that are read."""

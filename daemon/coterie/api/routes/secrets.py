@@ -16,8 +16,8 @@ from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
-from coterie_protocols.workflow.shared_values import SharedKind
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.shared_values import SharedKind
 
 ApproverResolver = Callable[[Sequence[str], str], Awaitable[tuple[str, ...]]]
 """Looks up the people and teams among the approvers of a repository's environment."""

@@ -9,8 +9,8 @@ from typing import Final
 from coterie.actions.runner.debug.breakpoints import get_title, matches_step, normalize_name
 from coterie_protocols.errors import suggest_names
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.run_options import NotInWorkflow
+from coterie_protocols.workflow.planning.run_options import NotInWorkflow
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?\}\}")
 

@@ -22,7 +22,6 @@ from coterie.features.prediction.machine import Machine, get_search_path
 from coterie.features.prediction.obstacle import Obstacle
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.node.ports.tasks import LogWriter
-from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.expressions import (
     find_contexts,
     has_status_function,
@@ -30,8 +29,9 @@ from coterie_protocols.workflow.expressions import (
     to_condition_source,
 )
 from coterie_protocols.workflow.model import Json, PlannedJob
-from coterie_protocols.workflow.pending_values import PENDING, hide_pending, reads_pending
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.planning.deferred_jobs import expand_job
+from coterie_protocols.workflow.planning.pending_values import PENDING, hide_pending, reads_pending
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 SCHEMA: Final = "coterie.dry-run/1"
 

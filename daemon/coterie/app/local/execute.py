@@ -38,7 +38,7 @@ from coterie.system.disk import translate_disk_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.names import Cid, RunId, Status
 from coterie_protocols.workflow.model import PlannedJob, Position, Step
-from coterie_protocols.workflow.run_options import matches_matrix
+from coterie_protocols.workflow.planning.run_options import matches_matrix
 
 if TYPE_CHECKING:
     from coterie.node.ports.debugger import TerminalDebugger

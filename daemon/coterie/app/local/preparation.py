@@ -23,18 +23,22 @@ from coterie.app.local.request import RunRequest
 from coterie.app.local.standalone_settings import load_standalone_settings
 from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.calls import CALL, resolve_call
+from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.events.trigger_filters import DEFAULT_TYPES, match_trigger
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.values import fold_case
-from coterie_protocols.workflow.inputs import DISPATCH, resolve_call_inputs, resolve_inputs, stringify_inputs
 from coterie_protocols.workflow.model import Json, RunOptions, Submission
-from coterie_protocols.workflow.parser import WorkflowFile, parse_workflow_untrusted
-from coterie_protocols.workflow.plan import choose_default_event, plan_jobs, read_workflow
-from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.planning.calls import CALL, resolve_call
+from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_call_inputs, resolve_inputs, stringify_inputs
+from coterie_protocols.workflow.planning.plan import choose_default_event, plan_jobs, read_workflow
+from coterie_protocols.workflow.planning.run_options import NotInWorkflow, check_matrix, select_jobs
+from coterie_protocols.workflow.planning.static_contexts import (
+    build_static_github_context,
+    complete_payload,
+    merge_git_metadata,
+)
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.run_options import NotInWorkflow, check_matrix, select_jobs
-from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
-from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, match_trigger
+from coterie_protocols.workflow.syntax.parser import WorkflowFile, parse_workflow_untrusted
 
 
 class NotTriggered(NotInWorkflow):

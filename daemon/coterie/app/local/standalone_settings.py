@@ -34,7 +34,7 @@ from coterie.system.machine import count_cpus, get_architecture, get_default_lab
 from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL
 from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob
-from coterie_protocols.workflow.run_options import is_other_platform
+from coterie_protocols.workflow.planning.run_options import is_other_platform
 
 _JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_", "SKIP_")
 _VARIABLES: Final = (CONFIG_VARIABLE, *(f"{ENVIRONMENT_PREFIX}{name}" for name in _JOB_SETTING_PREFIXES))

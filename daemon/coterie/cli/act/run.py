@@ -30,7 +30,7 @@ from coterie.cli.render.run_reporter import ActJsonReporter
 from coterie.cli.workflow.job_options import parse_matrix_values
 from coterie.cli.workflow.secret_options import SecretsAndVariables
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.inputs import DISPATCH
+from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 HOST_IMAGE: Final = "-self-hosted"
 """act's pseudo-image for running a job directly on the host."""

@@ -16,10 +16,10 @@ from coterie.cli.workflow.secret_options import SecretsAndVariables, prompt_secr
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions.values import fold_case
-from coterie_protocols.workflow.parser import WorkflowFile
-from coterie_protocols.workflow.plan import compute_stages, read_workflow
+from coterie_protocols.workflow.planning.plan import compute_stages, read_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME, validate_value
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME, validate_value
+from coterie_protocols.workflow.syntax.parser import WorkflowFile
 
 DEFAULT_EVENT: Final = "push"
 HEADINGS = ("Stage", "Job ID", "Job name", "Workflow name", "Workflow file", "Events")
@@ -165,7 +165,7 @@ def read_secrets_and_variables(options: Mapping[str, Any], directory: Path) -> S
 
     Raise UserError on invalid input.
     """
-    from coterie.forge.tokens import read_gh_token  # Not needed for `coterie act --list`.
+    from coterie.forge.credentials.tokens import read_gh_token  # Not needed for `coterie act --list`.
 
     secrets = _merge_values(options["secret"], _read_values_file(directory, options["secret_file"], ".secrets"))
     if TOKEN_NAME not in secrets and (token := read_gh_token()):

@@ -11,7 +11,7 @@ from coterie.actions.sandbox.processes.process_calls import open_pidfd
 from coterie.app.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
 from coterie.cli.options import get_client
 from coterie.cli.render.output import print_message
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import StatusDocument
 from coterie_protocols.errors import TryLater, UserError

@@ -25,7 +25,7 @@ from coterie.cli.admin.doctor_machine import (
     check_toolchains,
 )
 from coterie.cli.admin.doctor_workflows import check_workflows
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
 from coterie.formats.documents import MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
@@ -94,7 +94,7 @@ def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:
 
 
 def _check_app_key(app_id: str, path: Path, host: str) -> Check | None:
-    from coterie.forge.app_key import APP_HOST_HINT, read_app_key
+    from coterie.forge.credentials.app_key import APP_HOST_HINT, read_app_key
     from coterie.system.wall_clock import unix_ms
 
     try:

@@ -22,10 +22,10 @@ from coterie.system.input_files import read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secret_usage import find_secret_usage, list_unset_secrets
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage, list_unset_secrets
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 
 def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check]:

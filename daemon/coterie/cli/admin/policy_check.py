@@ -7,17 +7,17 @@ from pathlib import Path
 from coterie.actions.source.git.git_command import find_source_root
 from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cli.options import get_client, is_engine_workflow
+from coterie.cli.runs.recorded_names import load_recorded_names
 from coterie.cli.workflow.file import read_called_workflows, read_git_facts, read_workflow
-from coterie.cli.workflow.recorded_names import load_recorded_names
 from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts, allows_discovered_workflows, find_policy_violation
-from coterie_protocols.scheduling.task_facts import get_job_tags
+from coterie_protocols.scheduling.claims.task_facts import get_job_tags
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.planning.task_specs import build_run_facts
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.tags import read_tags_untrusted
-from coterie_protocols.workflow.task_specs import build_run_facts
+from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
 
 
 @dataclass(frozen=True, slots=True)

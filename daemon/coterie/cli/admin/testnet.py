@@ -143,8 +143,8 @@ def run(context: click.Context, /, as_json: bool, file: Path | None, **options: 
 
 
 def _run(client: Any, file: Path, inputs: tuple[str, ...], event: str | None, as_json: bool) -> int:
+    from coterie.cli.runs.watch import show_run
     from coterie.cli.workflow.submission import submit_file
-    from coterie.cli.workflow.watch import show_run
 
     submitted = submit_file(client, file, inputs=inputs, event=event)
     return show_run(client, submitted["run"], as_json, final_only=True)

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from coterie.cli.render.output import print_message
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 
 REGISTRATIONS_SHOWN_MAX = 5
 

@@ -35,7 +35,7 @@ from coterie.client.calls.client import Client, ValueKind
 from coterie.formats.documents import EnvironmentDocument, ValueDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.secret_validation import (
+from coterie_protocols.workflow.secrets.secret_validation import (
     DEPENDABOT_SCOPE,
     FORGE_TOKEN_NAMES,
     VALUE_BYTES_MAX,
@@ -380,7 +380,7 @@ def load_workflow_variables(
     from coterie.actions.source.git.repository_names import (
         find_repository_names,  # Not needed by the commands in this module.
     )
-    from coterie_protocols.workflow.secret_usage import find_secret_usage, list_unset_secrets
+    from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage, list_unset_secrets
 
     secrets = client.list_values("secret")["values"]
     variables = client.list_values("variable")["values"]
@@ -411,7 +411,7 @@ def find_host_type(client: Client, directory: Path) -> str:
 
 def _build_secret_hints(workflow: str) -> Mapping[str, str]:
     """Return hints that suggest limiting a secret to an environment, if every job that reads it uses one."""
-    from coterie_protocols.workflow.secret_usage import find_environments_by_secret
+    from coterie_protocols.workflow.secrets.secret_usage import find_environments_by_secret
 
     prefix = "; to limit it to the job's environment: coterie secret set"
     return {

@@ -39,7 +39,7 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
     With RUN, show that run instead, like `coterie workflow status`.
     """
     if run is not None:
-        from coterie.cli.workflow.status import status as status_of_run
+        from coterie.cli.runs.status import status as status_of_run
 
         context.invoke(status_of_run, socket=socket, as_json=as_json, run=run, **options)
         return

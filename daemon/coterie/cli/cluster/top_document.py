@@ -12,7 +12,7 @@ from coterie.cli.render.formatting import (
     name_job,
     shorten_run_id,
 )
-from coterie.cli.workflow.targets import list_executions
+from coterie.cli.runs.targets import list_executions
 from coterie.client.calls.client import Client
 from coterie.formats.documents import CapacityDocument, ExecutionDocument, JobDocument, MemberDocument, RunDocument
 

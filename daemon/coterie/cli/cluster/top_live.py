@@ -33,7 +33,7 @@ from coterie.cli.render.terminal_text import (
     truncate_middle,
     visible_width,
 )
-from coterie.cli.workflow.follow import ChangeCounter
+from coterie.cli.runs.follow import ChangeCounter
 from coterie.client.calls.client import Client
 from coterie.formats.capacity import format_capacity
 from coterie.formats.documents import RunDocument

@@ -13,7 +13,7 @@ from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import TryLater, UserError
 
 if TYPE_CHECKING:
-    from coterie.forge.app_manifest import CreatedApp
+    from coterie.forge.credentials.app_manifest import CreatedApp
     from coterie.forge.hosts import Host
 
 KEY_FILE: Final = "github-app.pem"
@@ -113,9 +113,9 @@ def _split_location(location: str) -> tuple[str, str]:
 
 
 async def _is_organization(host: "Host", owner: str) -> bool:
-    from coterie.forge.api import GitHubApi, http_client
+    from coterie.forge.client.api import GitHubApi, http_client
+    from coterie.forge.client.responses import ApiError
     from coterie.forge.hosts import detect_forge
-    from coterie.forge.responses import ApiError
 
     async with http_client() as http:
         if (host := await detect_forge(host, http)).kind != "github":
@@ -129,10 +129,10 @@ async def _is_organization(host: "Host", owner: str) -> bool:
 
 async def _list_bound_checks(host: "Host", full_name: str) -> list[str]:
     """Return the required checks that only Actions may provide. Without a token, a private repository shows none."""
-    from coterie.forge.api import GitHubApi, http_client
     from coterie.forge.branch_rules import fetch_branch_rules, identify_sources
-    from coterie.forge.responses import ApiError
-    from coterie.forge.tokens import find_token
+    from coterie.forge.client.api import GitHubApi, http_client
+    from coterie.forge.client.responses import ApiError
+    from coterie.forge.credentials.tokens import find_token
 
     async with http_client() as http:
         api = GitHubApi(host, await find_token(host, os.environ), http)
@@ -147,9 +147,9 @@ async def _list_bound_checks(host: "Host", full_name: str) -> list[str]:
 async def _wait_for_installation(host: "Host", full_name: str, config: Path | None) -> None:
     import trio
 
-    from coterie.forge.api import http_client
-    from coterie.forge.app_key import read_app_key
-    from coterie.forge.responses import ApiError
+    from coterie.forge.client.api import http_client
+    from coterie.forge.client.responses import ApiError
+    from coterie.forge.credentials.app_key import read_app_key
     from coterie.settings.settings import load_settings
     from coterie.system.wall_clock import unix_ms
 
@@ -185,8 +185,8 @@ def _create_app(
 
     import trio
 
-    from coterie.forge.api import GitHubApi, http_client
-    from coterie.forge.app_manifest import ManifestFlow
+    from coterie.forge.client.api import GitHubApi, http_client
+    from coterie.forge.credentials.app_manifest import ManifestFlow
     from coterie.settings.editing import require_editable, set_settings
     from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
     from coterie.settings.settings import find_settings_path, load_settings

@@ -14,7 +14,7 @@ from coterie.cli.render.output import colorize, print_error, print_json, print_m
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.forge.survey import Survey, SurveyedOwner, SurveyedWorkflow
+    from coterie.forge.discovery.survey import Survey, SurveyedOwner, SurveyedWorkflow
     from coterie.settings.settings import Settings
 
 INTERVAL_S_MIN: Final = 10.0
@@ -80,10 +80,10 @@ def discover(
 async def _discover(settings: "Settings", names: Sequence[str], interval: float | None, report: Any) -> int:
     import trio
 
-    from coterie.forge.api import http_client
+    from coterie.forge.client.api import http_client
+    from coterie.forge.client.rate_limits import RESERVED_FRACTION
+    from coterie.forge.discovery.survey import Survey, fetch_token_owner
     from coterie.forge.hosts import parse_owner
-    from coterie.forge.rate_limits import RESERVED_FRACTION
-    from coterie.forge.survey import Survey, fetch_token_owner
 
     async with http_client() as http:
         owners = [parse_owner(name, os.environ) for name in names or settings.github.owners]
@@ -120,7 +120,7 @@ async def _report(survey: "Survey", as_json: bool, disable: bool, confirm: bool)
 
 def _print_workflows(workflows: Sequence["SurveyedWorkflow"]) -> None:
     from coterie.cli.workflow.tags import ROUTE_LABELS
-    from coterie_protocols.workflow.tags import INVALID_WORKFLOW_REASON
+    from coterie_protocols.workflow.syntax.tags import INVALID_WORKFLOW_REASON
 
     rows = []
     for entry in workflows:
@@ -209,7 +209,7 @@ async def _disable_duplicates(survey: "Survey", confirm: bool) -> None:
 
 
 def _build_document(survey: "Survey") -> dict[str, object]:
-    from coterie_protocols.workflow.tags import tags_to_json
+    from coterie_protocols.workflow.syntax.tags import tags_to_json
 
     return {
         "schema": "coterie.discovery/1",

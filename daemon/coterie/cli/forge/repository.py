@@ -10,7 +10,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table, print_text
-from coterie.cli.workflow.recorded_names import refresh_recorded_names
+from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument
 

@@ -29,9 +29,9 @@ from coterie.cli.render.failed_steps import print_failures
 from coterie.cli.render.log_text import join_summaries, print_markdown
 from coterie.cli.render.output import colorize, print_json, print_message
 from coterie.cli.render.run_reporter import LineReporter, SilentReporter, print_summary
+from coterie.cli.runs.recorded_names import load_recorded_names
 from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
-from coterie.cli.workflow.recorded_names import load_recorded_names
 from coterie.cli.workflow.secret_options import (
     SecretsAndVariables,
     read_payload,
@@ -265,7 +265,7 @@ def _unpack_artifacts(run: SavedRun, directory: Path | None) -> None:
 
 def _warn_unset_secrets(submission: Submission, values: SecretsAndVariables) -> None:
     if any("secrets" in text.lower() for text in submission.files.values()):  # avoids parsing most workflows again
-        from coterie_protocols.workflow.secret_usage import find_job_secrets, list_unset_secrets
+        from coterie_protocols.workflow.secrets.secret_usage import find_job_secrets, list_unset_secrets
 
         referenced = find_job_secrets(submission.plan.file, submission.files, {job.job for job in submission.plan.jobs})
         warn_unset_secrets(list_unset_secrets(referenced, values.secrets, submission.git.host_type), "add --secret ")

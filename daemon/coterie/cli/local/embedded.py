@@ -13,7 +13,7 @@ import trio
 
 from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.app.local.store.directories import JOURNAL_FILE, LOGS, WORK, write_run_metadata
-from coterie.cli.workflow.follow import INITIAL_STEPS_MAX
+from coterie.cli.runs.follow import INITIAL_STEPS_MAX
 from coterie.client.calls.client import Document
 from coterie.engine import commands
 from coterie.engine.engine import WorkflowEngine

@@ -11,8 +11,8 @@ from coterie.cli.local.embedded import EmbeddedRun, StartExecution
 from coterie.cli.render.execution_table import print_outputs
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_message
+from coterie.cli.runs.watch import EXIT_FAILED, EXIT_INTERRUPTED, show_execution
 from coterie.cli.workflow.typed_values import describe_form, parse_form_answers, parse_inputs, parse_pairs, prompt_form
-from coterie.cli.workflow.watch import EXIT_FAILED, EXIT_INTERRUPTED, show_execution
 from coterie.client.request import prepare_file
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.submissions import ExecutionRequest
@@ -103,7 +103,7 @@ def _print_result(source: EmbeddedRun, execution: ExecutionDocument, store_optio
     if execution["status"] == "completed":
         print_outputs(execution)
         return
-    from coterie.cli.workflow.explain import print_explanation
+    from coterie.cli.runs.explain import print_explanation
 
     print()
     print_explanation(source.explanation)

@@ -32,15 +32,15 @@ from coterie.cli.render.formatting import (
 from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
 from coterie.cli.render.output import STATUS_STYLES
 from coterie.cli.render.terminal_text import pad_to_width, sanitize_document, visible_width
-from coterie.cli.workflow.follow import (
+from coterie.cli.runs.follow import (
     ExecutionFollower,
     ExecutionSource,
     InputHandler,
     RunFollower,
     collect_new_input_requests,
 )
-from coterie.cli.workflow.logs import JobLogSource, follow_lines
-from coterie.cli.workflow.status import format_job_note, format_job_peer
+from coterie.cli.runs.logs import JobLogSource, follow_lines
+from coterie.cli.runs.status import format_job_note, format_job_peer
 from coterie.client.calls.client import Client
 from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument, JobDocument, RunDocument

@@ -10,11 +10,11 @@ from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.secret_options import read_payload
 from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import UserError, suggest_names
+from coterie_protocols.workflow.events.trigger_filters import decide
 from coterie_protocols.workflow.expressions.values import fold_case
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.planning.run_options import NotInWorkflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.run_options import NotInWorkflow
-from coterie_protocols.workflow.trigger_filters import decide
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 PUSH: Final = "push"
 """The default event when a whole directory is run."""

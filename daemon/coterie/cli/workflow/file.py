@@ -21,16 +21,16 @@ from coterie.actions.source.git.repository_names import (
 from coterie.actions.source.requirements import uses_actions
 from coterie.cli.render.output import colorize, print_message
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
-from coterie_protocols.scheduling.trust import is_dependabot_branch
-from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
+from coterie_protocols.scheduling.authority.trust import is_dependabot_branch
 from coterie_protocols.workflow.diagnostics import format_problem
-from coterie_protocols.workflow.inputs import DISPATCH
+from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
 from coterie_protocols.workflow.model import Plan, Problem
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.plan import choose_default_event, plan_workflow
-from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.planning.calls import LOCAL_PREFIXES, CalledWorkflowCollector
+from coterie_protocols.workflow.planning.inputs import DISPATCH
+from coterie_protocols.workflow.planning.plan import choose_default_event, plan_workflow
+from coterie_protocols.workflow.planning.static_contexts import build_static_github_context, merge_git_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import build_static_github_context, merge_git_metadata
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 _NO_VARIABLES: Mapping[str, str] = {}
 TITLE_CHARS_MAX: Final = 256

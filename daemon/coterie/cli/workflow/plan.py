@@ -95,7 +95,7 @@ def _show_actions_plan(
     file: Path, event: str | None, as_json: bool, graph: GraphFormat | None, output: Path | None
 ) -> None:
     from coterie.cli.workflow.file import read_git_facts, read_workflow
-    from coterie_protocols.workflow.plan_report import plan_to_json
+    from coterie_protocols.workflow.planning.plan_report import plan_to_json
 
     workflow = read_workflow(file, event, {}, False, read_git_facts(file.absolute().parent))
     workflow_plan = workflow.plan
@@ -113,8 +113,8 @@ def _show_actions_plan(
 def _warn_about_scripts(workflow: "LocalWorkflow") -> None:
     from coterie.actions.source.git.git_command import find_source_root
     from coterie.cli.workflow.file import print_warnings, read_called_workflows
-    from coterie_protocols.workflow.parser import parse_workflow_untrusted
-    from coterie_protocols.workflow.script_injection import find_script_injections
+    from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
+    from coterie_protocols.workflow.syntax.script_injection import find_script_injections
 
     print_warnings(str(workflow.path), find_script_injections(workflow.plan.jobs))
     if not any(job.call for job in workflow.plan.jobs):

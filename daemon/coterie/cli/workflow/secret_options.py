@@ -74,7 +74,7 @@ def read_value_options(
 def _merge_values(
     assignments: Iterable[str], files: Iterable[Path], resolve_value: Callable[[str], str]
 ) -> dict[str, str]:
-    from coterie_protocols.workflow.secret_validation import validate_name, validate_value
+    from coterie_protocols.workflow.secrets.secret_validation import validate_name, validate_value
 
     merged: dict[str, str] = {}
     for path in files:

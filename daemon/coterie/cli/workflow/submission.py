@@ -61,14 +61,14 @@ def build_submission(
     from coterie.actions.source.git.git_command import find_source_root, query_git
     from coterie.actions.source.requirements import has_action_lock, uses_actions
     from coterie.cli.cluster.secrets import load_workflow_variables
+    from coterie.cli.runs.recorded_names import fetch_recorded_names
     from coterie.cli.workflow.file import needs_source, read_called_workflows, read_git_facts, read_workflow
-    from coterie.cli.workflow.recorded_names import fetch_recorded_names
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
     from coterie.system.input_files import read_workflow_text
+    from coterie_protocols.workflow.planning.run_options import check_matrix
+    from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
     from coterie_protocols.workflow.run_metadata import RunMetadata
-    from coterie_protocols.workflow.run_options import check_matrix
-    from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
     input_values = parse_pairs(inputs, "--input ")
     git = read_git_facts(file.absolute().parent, lambda: fetch_recorded_names(client))
@@ -132,7 +132,7 @@ def _build_payload(
 ) -> dict[str, "Json"]:
     """Return the event payload: the supplied one, or else one derived from git."""
     from coterie.actions.source.git.changes import build_push_payload
-    from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+    from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
 
     payload = cast("dict[str, Json]", dict(supplied))
     if workflow.event == "push" and not payload and git.sha:

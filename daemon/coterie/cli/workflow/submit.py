@@ -19,11 +19,11 @@ from coterie.cli.options import (
 )
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw
+from coterie.cli.runs.targets import get_target_id, is_execution, is_execution_name
 from coterie.cli.workflow.job_options import JOB_OPTIONS, job_options
 from coterie.cli.workflow.pause_options import pause_for_option
 from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import PRIORITIES, submit_file
-from coterie.cli.workflow.targets import get_target_id, is_execution, is_execution_name
 from coterie.cli.workflow.typed_values import parse_inputs
 from coterie.client.calls.client import Client, Document
 from coterie.formats.documents import RunDocument, RunOrExecutionDocument
@@ -134,7 +134,7 @@ def submit(
 
     def submit_one(file: Path) -> int:
         if jobs_by_file and file not in jobs_by_file:
-            from coterie_protocols.workflow.run_options import NotInWorkflow
+            from coterie_protocols.workflow.planning.run_options import NotInWorkflow
 
             raise NotInWorkflow("it has none of the selected jobs")
         file_options = {**options, "file": file, "jobs": jobs_by_file.get(file, options["jobs"])}
@@ -206,7 +206,7 @@ def _warn_rejections(client: Client, run: RunDocument) -> None:
     """Warn about jobs that no member can run, and about machines that are declining this submitter's jobs."""
     if run.get("limits") or any(job.get("refused_by") for job in run["jobs"]):
         from coterie.cli.render.formatting import map_peer_names
-        from coterie.cli.workflow.status import format_rejected_jobs
+        from coterie.cli.runs.status import format_rejected_jobs
 
         names = map_peer_names(client.members())
         lines = list(format_rejected_jobs(run, names))
@@ -278,9 +278,9 @@ def _submit_engine_file(
 def watch(client: Client, name: str, as_json: bool) -> int:
     """Watch a run or an execution until it finishes, and return the exit code."""
     if is_execution_name(name):
-        from coterie.cli.workflow.watch import watch_execution
+        from coterie.cli.runs.watch import watch_execution
 
         return watch_execution(client, name, as_json, final_only=True)
-    from coterie.cli.workflow.watch import watch_run
+    from coterie.cli.runs.watch import watch_run
 
     return watch_run(client, name, as_json, final_only=True)

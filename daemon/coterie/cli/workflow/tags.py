@@ -13,7 +13,7 @@ from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import Position, Problem
-from coterie_protocols.workflow.tags import (
+from coterie_protocols.workflow.syntax.tags import (
     INVALID_WORKFLOW_REASON,
     TAGS,
     Route,

@@ -101,7 +101,7 @@ def _trigger_directory(
     """Start the workflows of a directory for an event, and return their outcomes as in coterie.trigger/1."""
     from coterie.actions.source.git.changes import find_changed_paths
     from coterie.cli.workflow.file import read_git_facts
-    from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+    from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
 
     workflows_dir = directory / WORKFLOWS
     files = sorted(path for path in workflows_dir.glob("*") if path.suffix in (".yml", ".yaml"))
@@ -126,8 +126,8 @@ def _trigger_file(
 ) -> OutcomeDocument:
     from coterie.cli.workflow.submission import build_submission
     from coterie.system.input_files import read_workflow_bytes
-    from coterie_protocols.workflow.plan import parse_triggers
-    from coterie_protocols.workflow.trigger_filters import decide
+    from coterie_protocols.workflow.events.trigger_filters import decide
+    from coterie_protocols.workflow.planning.plan import parse_triggers
 
     try:
         decision = decide(parse_triggers(str(file), read_workflow_bytes(file)), event, payload, changed)

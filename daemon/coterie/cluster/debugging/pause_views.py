@@ -10,7 +10,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import PAUSES_TOPIC
 from coterie_protocols.scheduling.pauses import PauseNote, read_pauses
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 
 def list_pauses(replica: ReplicaQueries) -> list[tuple[PeerId, PauseView]]:

@@ -13,15 +13,15 @@ from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import Cid, PeerId, UntrustedOrigin
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.approval import get_gate, is_fork_request
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task_facts import list_requesters
-from coterie_protocols.scheduling.trust import FORK_EVENTS, find_untrusted_origin, get_declared_origin
+from coterie_protocols.scheduling.authority.approval import get_gate, is_fork_request
+from coterie_protocols.scheduling.authority.trust import FORK_EVENTS, find_untrusted_origin, get_declared_origin
+from coterie_protocols.scheduling.claims.task_facts import list_requesters
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import UNTRUSTED_CODE_VERSION
-from coterie_protocols.workflow.document import decode_trigger_data_untrusted
-from coterie_protocols.workflow.job_authority import derive_authority, get_declared_authority
+from coterie_protocols.workflow.authority.job_authority import derive_authority, get_declared_authority
+from coterie_protocols.workflow.blobs.document import decode_trigger_data_untrusted
+from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 PLANS_CACHED_MAX: Final = 64
 UNDECLARED_CACHED_MAX: Final = 10_000

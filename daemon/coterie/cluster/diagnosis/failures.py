@@ -12,7 +12,7 @@ from coterie_protocols.results import classify, is_failed_job, select_culprits
 if TYPE_CHECKING:
     from coterie.cluster.views import JobStepsView, JobTestsView, JobView, RunView, StepView
     from coterie.formats.documents import JobDocument, RunDocument
-    from coterie_protocols.scheduling.step_records import Annotation
+    from coterie_protocols.scheduling.tasks.step_records import Annotation
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from coterie.formats.humanize import format_names
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 
 def explain_finality(replica: ReplicaQueries, run: Run) -> str:

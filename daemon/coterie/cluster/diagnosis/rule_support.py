@@ -8,7 +8,7 @@ from coterie_protocols.clock.ops import Role
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.replica.queries.members import MemberQueries
 from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, PEOPLE_VERSION
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 
 OLDER_MEMBERS_HINT: Final = "upgrade those members, or remove them with `coterie peer remove`"
 _VERSIONS: Final = {"0.2.0": HORIZON_PARTS_VERSION, "0.3.0": FINALITY_VERSION, "0.4.0": PEOPLE_VERSION}

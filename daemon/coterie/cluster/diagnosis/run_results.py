@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import is_failed_job, is_failed_run
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_summary import Conclusion
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_summary import Conclusion
 
 
 def has_failed_job(run: Run, runs: RunQueries) -> bool:

@@ -12,11 +12,11 @@ from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
-from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import ClaimRecord, TaskView
-from coterie_protocols.scheduling.trust import get_declared_origin
-from coterie_protocols.scheduling.workers import Tags, get_worker_tags, is_for_workers
+from coterie_protocols.scheduling.authority.approval import get_gate
+from coterie_protocols.scheduling.authority.trust import get_declared_origin
+from coterie_protocols.scheduling.claims.workers import Tags, get_worker_tags, is_for_workers
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import ClaimRecord, TaskView
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
 NOT_ACCEPTING_JOBS: Final = "is not accepting jobs: run `coterie status` on it"

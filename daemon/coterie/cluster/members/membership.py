@@ -40,7 +40,7 @@ from coterie_protocols.membership.invitation import (
     invitation_to_text,
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.workers import is_singleton_task
+from coterie_protocols.scheduling.claims.workers import is_singleton_task
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
 """Creates an invitation from roles, labels, number of uses, validity in seconds, and the invitee's name."""

@@ -17,7 +17,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotARecipient
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted
 
 BLOBS_READ_MAX: Final = 1_000
 """The number of recent runs to inspect. Reading this many takes a few seconds."""

@@ -14,8 +14,8 @@ from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Register
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.workflow.registration import decode_registration_untrusted, encode_registration
-from coterie_protocols.workflow.sealed_secrets import (
+from coterie_protocols.workflow.blobs.registration import decode_registration_untrusted, encode_registration
+from coterie_protocols.workflow.secrets.sealed_secrets import (
     RANDOM_BYTES,
     open_sealed_untrusted,
     parse_recipients_untrusted,

@@ -11,13 +11,13 @@ from coterie.node.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import UntrustedOrigin
-from coterie_protocols.scheduling.trust import find_untrusted_origin
-from coterie_protocols.workflow.document import decode_inputs_untrusted, decode_trigger_data_untrusted
+from coterie_protocols.scheduling.authority.trust import find_untrusted_origin
+from coterie_protocols.workflow.blobs.document import decode_inputs_untrusted, decode_trigger_data_untrusted
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.expressions.values import to_text
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.planning.static_contexts import SERVER_URL
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import SERVER_URL
-from coterie_protocols.workflow.trigger_filters import get_string_at
 
 TITLE_CHARS_MAX: Final = 200
 _SHA: Final = re.compile(r"[0-9a-f]{40,64}")

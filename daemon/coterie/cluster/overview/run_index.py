@@ -19,9 +19,9 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.run_summary import Conclusion, RunOrigin
-from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.runs.run import Run, RunStatus
+from coterie_protocols.scheduling.runs.run_summary import Conclusion, RunOrigin
 
 NAMES_MAX: Final = 100
 """The maximum number of workflows, branches and tags to offer as filters, taken from the newest runs."""

@@ -22,7 +22,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import is_overtaken, is_withdrawal
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 CONCURRENT_FETCHES_MAX: Final = 8
 PLAN_RETRY_S: Final = 5.0

@@ -6,7 +6,7 @@ from typing import Literal
 
 from coterie.cluster.members.views import MemberView
 from coterie.cluster.views import JobStatus, ObstacleView, PauseView
-from coterie_protocols.scheduling.run import RunStatus
+from coterie_protocols.scheduling.runs.run import RunStatus
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,9 @@ import trio
 
 from coterie_protocols.clock.ops import RunId, get_referenced_blobs
 from coterie_protocols.encoding import Cid
-from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
+from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 RUNS_PER_CHECKPOINT: Final = 200
 """The number of runs to inspect (in a few milliseconds) before yielding to other tasks."""

@@ -17,10 +17,10 @@ from coterie_protocols.clock.people import Person, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate
-from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, Gate
+from coterie_protocols.scheduling.finality.confirmations import CONFIRMATION_WAIT_S
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 
 CONFIRMATION_S_MAX: Final = 5.0
 RECORDING_S_MAX: Final = 20.0

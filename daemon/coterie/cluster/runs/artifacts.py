@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,8 +3,8 @@
 from coterie.cluster.views import AttemptStatus, AttemptView
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import ClaimRecord, TaskView
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import ClaimRecord, TaskView
 
 
 def build_attempt_views(run: Run, view: TaskView, replica: ReplicaQueries) -> tuple[AttemptView, ...]:

@@ -13,7 +13,7 @@ from coterie_protocols.clock.ops import get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.requests import BlobRequest, encode_request
 
 WAIT_S: Final = 1.0

@@ -5,11 +5,11 @@ from dataclasses import replace
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie_protocols.clock.ops import Submit
-from coterie_protocols.workflow.environments import list_protected_environments, restrict_environments
-from coterie_protocols.workflow.job_authority import derive_authority, format_debug_denial
+from coterie_protocols.workflow.authority.environments import list_protected_environments, restrict_environments
+from coterie_protocols.workflow.authority.job_authority import derive_authority, format_debug_denial
+from coterie_protocols.workflow.authority.repository_scope import scope_group, scope_tasks
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
-from coterie_protocols.workflow.task_specs import build_group, build_task_specs, get_repository_name
+from coterie_protocols.workflow.planning.task_specs import build_group, build_task_specs, get_repository_name
 
 
 def restrict_to_requester(

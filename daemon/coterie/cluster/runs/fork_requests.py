@@ -10,9 +10,9 @@ from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import is_withdrawal
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, is_fork_request
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, APPROVAL_JOB, is_fork_request
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 
 REQUESTS_PER_COMMIT_MAX: Final = 10
 _ACTIVITY_KEY: Final = re.compile(rf"pull_request(?:_target)?/\d+/(?P<action>\w+)/(?P<head>{COMMIT_ID})")

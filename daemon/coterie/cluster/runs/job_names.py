@@ -5,8 +5,8 @@ from collections.abc import Sequence
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.task_specs import GATE_SUFFIX, strip_placeholder
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.planning.task_specs import GATE_SUFFIX, strip_placeholder
 
 
 def name_task(run: Run, spec: TaskSpec) -> str:

@@ -19,8 +19,8 @@ from coterie_protocols.clock.placement import (
     LargeInput,
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
 
 _CACHE_ACTIONS: Final = ("actions/cache", "actions/cache/restore", "actions/cache/save")
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?(?:\}\}|$)", re.DOTALL)

@@ -5,8 +5,8 @@ from itertools import filterfalse, takewhile
 
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task_facts import list_requesters
+from coterie_protocols.scheduling.claims.task_facts import list_requesters
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 

@@ -19,9 +19,9 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, format_truncated_list, suggest_names
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord
+from coterie_protocols.scheduling.authority.approval import get_gate
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import ClaimRecord, DoneRecord
 from coterie_protocols.sync.requests import LogRequest, encode_request
 
 

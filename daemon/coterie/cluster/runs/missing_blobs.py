@@ -11,7 +11,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 
 class FileGone(NotFound):

@@ -7,8 +7,8 @@ from coterie.node.ports.blobs import Blobs
 from coterie_protocols.effects import StartTask
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.document import decode_trigger_data_untrusted
-from coterie_protocols.workflow.job_authority import derive_authority
+from coterie_protocols.workflow.authority.job_authority import derive_authority
+from coterie_protocols.workflow.blobs.document import decode_trigger_data_untrusted
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,15 +4,15 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
-from coterie_protocols.scheduling.approval import NO_SELF_REVIEW, get_gate, join_approvers
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.environment_rules import Rules
-from coterie_protocols.workflow.environments import build_gates
-from coterie_protocols.workflow.job_authority import derive_authority
+from coterie_protocols.scheduling.authority.approval import NO_SELF_REVIEW, get_gate, join_approvers
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.environment_rules import Rules
+from coterie_protocols.workflow.authority.environments import build_gates
+from coterie_protocols.workflow.authority.job_authority import derive_authority
+from coterie_protocols.workflow.authority.repository_scope import scope_tasks
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.repository_scope import scope_tasks
-from coterie_protocols.workflow.secret_usage import ALL
-from coterie_protocols.workflow.task_specs import build_task_specs, format_placeholder_id
+from coterie_protocols.workflow.planning.task_specs import build_task_specs, format_placeholder_id
+from coterie_protocols.workflow.secrets.secret_usage import ALL
 
 
 def renew_approvers(

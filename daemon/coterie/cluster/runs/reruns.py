@@ -23,23 +23,23 @@ from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotF
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_numbers import get_first_run
-from coterie_protocols.scheduling.trust import describe_origin
+from coterie_protocols.scheduling.authority.trust import describe_origin
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 from coterie_protocols.sync.messages import RERUN_JOBS_VERSION
-from coterie_protocols.workflow.deferred_jobs import expand_job
-from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import PlannedJob, Submission
+from coterie_protocols.workflow.planning.deferred_jobs import expand_job
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import (
+from coterie_protocols.workflow.secrets.sealed_secrets import (
     ScopedValues,
     open_sealed_untrusted,
     parse_names_untrusted,
     parse_recipients_untrusted,
 )
-from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, list_unset_secrets
-from coterie_protocols.workflow.secret_validation import validate_name
+from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage, find_secret_usage, list_unset_secrets
+from coterie_protocols.workflow.secrets.secret_validation import validate_name
 
 MEMBERS_NAMED_MAX = 5
 

@@ -23,10 +23,10 @@ from coterie_protocols.names import RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import expand_with_dependents, is_failed_job
-from coterie_protocols.scheduling import reuse
-from coterie_protocols.scheduling.reuse import Candidate, Demand, Verdict
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workflow_starter import CHAIN_MAX, parse_activity_key
+from coterie_protocols.scheduling.runs import reuse
+from coterie_protocols.scheduling.runs.reuse import Candidate, Demand, Verdict
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.workflow_starter import CHAIN_MAX, parse_activity_key
 from coterie_protocols.sync.messages import REUSE_VERSION
 
 RUNS_COMPARED_MAX: Final = 16

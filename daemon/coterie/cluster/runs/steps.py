@@ -13,9 +13,14 @@ from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.step_records import DOCUMENT_BYTES_MAX, JobSteps, StepRecord, decode_steps_untrusted
-from coterie_protocols.scheduling.task import DoneRecord
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.step_records import (
+    DOCUMENT_BYTES_MAX,
+    JobSteps,
+    StepRecord,
+    decode_steps_untrusted,
+)
+from coterie_protocols.scheduling.tasks.task import DoneRecord
 
 CONCURRENT_FETCHES_MAX: Final = 8
 RECORDS_BYTES_MAX: Final = DOCUMENT_BYTES_MAX

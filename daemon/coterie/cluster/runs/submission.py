@@ -28,44 +28,48 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
+from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
-from coterie_protocols.scheduling.reserved_tasks import reserve_run
-from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.sync.messages import DISK, PACKED_TREES_VERSION, QUEUED
-from coterie_protocols.workflow.calls import WORKFLOWS_DIR
-from coterie_protocols.workflow.deferred_jobs import add_called_labels
-from coterie_protocols.workflow.document import encode_submission
-from coterie_protocols.workflow.environment_rules import Rules
-from coterie_protocols.workflow.environments import (
+from coterie_protocols.workflow.authority.environment_rules import Rules
+from coterie_protocols.workflow.authority.environments import (
     build_gates,
     mark_protected_tasks,
     restrict_environments,
 )
-from coterie_protocols.workflow.garbage_collection import pause_gc
-from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
-from coterie_protocols.workflow.job_authority import derive_authority
-from coterie_protocols.workflow.model import Json, RunOptions, Submission
-from coterie_protocols.workflow.plan import plan_jobs, read_workflow, resolve_event
-from coterie_protocols.workflow.pull_requests import build_pull_request_payload
-from coterie_protocols.workflow.registration import (
+from coterie_protocols.workflow.authority.job_authority import derive_authority
+from coterie_protocols.workflow.authority.repository_scope import scope_group, scope_tasks
+from coterie_protocols.workflow.authority.shadow_runs import skip_jobs_with_effects
+from coterie_protocols.workflow.blobs.document import encode_submission
+from coterie_protocols.workflow.blobs.registration import (
     BOUND_TO_REPOSITORY,
     PASSED_EXPLICITLY,
     RegisteredWorkflow,
     build_precedence_key,
 )
-from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
-from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
-from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
-from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
-from coterie_protocols.workflow.shadow_runs import skip_jobs_with_effects
-from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
-from coterie_protocols.workflow.task_specs import (
+from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.garbage_collection import pause_gc
+from coterie_protocols.workflow.model import Json, RunOptions, Submission
+from coterie_protocols.workflow.planning.calls import WORKFLOWS_DIR
+from coterie_protocols.workflow.planning.deferred_jobs import add_called_labels
+from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_inputs
+from coterie_protocols.workflow.planning.plan import plan_jobs, read_workflow, resolve_event
+from coterie_protocols.workflow.planning.run_options import check_matrix, is_other_platform, select_jobs
+from coterie_protocols.workflow.planning.static_contexts import (
+    build_static_github_context,
+    complete_payload,
+    merge_git_metadata,
+)
+from coterie_protocols.workflow.planning.task_specs import (
     build_group,
     build_run_facts,
     build_task_specs,
     get_repository_name,
     limit_run_facts,
 )
+from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
+from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 
 TITLE_CHARS_MAX: Final = 256
 LIMIT_HINTS: Final = {

@@ -10,16 +10,16 @@ from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ENVIRONMENTS_MA
 from coterie.system.disk import require_known_format, translate_disk_errors, write_file_durably
 from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.scheduling.approval import APPROVERS_MAX
-from coterie_protocols.workflow.environment_rules import (
+from coterie_protocols.scheduling.authority.approval import APPROVERS_MAX
+from coterie_protocols.workflow.authority.environment_rules import (
     PATTERNS_MAX,
     EnvironmentRules,
     Rules,
     parse_rules_untrusted,
     serialize_rules,
 )
-from coterie_protocols.workflow.filter_pattern import validate_pattern
-from coterie_protocols.workflow.secret_validation import BadValue, validate_environment
+from coterie_protocols.workflow.events.filter_pattern import validate_pattern
+from coterie_protocols.workflow.secrets.secret_validation import BadValue, validate_environment
 
 FORMAT: Final = "coterie.environments/1"
 NAME_CHARS_MAX: Final = 200

@@ -18,13 +18,13 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.approval import split_approvers
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.environments import accepts_approval
-from coterie_protocols.workflow.job_authority import confirm_provenance, derive_authority
+from coterie_protocols.scheduling.authority.approval import split_approvers
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.environments import accepts_approval
+from coterie_protocols.workflow.authority.job_authority import confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.secret_usage import ScopedValues, find_secret_usage
-from coterie_protocols.workflow.shared_values import SharedRecord
+from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, find_secret_usage
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 RESEAL_WAIT_S_MAX: Final = 30.0
 """A member that has just joined, come online or changed its policy can claim a job before it can read its secrets."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.shared_values import SharedRecord
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 
 @dataclass(frozen=True, slots=True)

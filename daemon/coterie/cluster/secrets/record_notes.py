@@ -13,7 +13,7 @@ import structlog
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
-from coterie_protocols.workflow.shared_values import SharedRecord, decode_record_untrusted, encode_record
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord, decode_record_untrusted, encode_record
 
 NoteWriter = Callable[[str, Mapping[str, str]], Awaitable[None]]
 _AUTHOR_CHARS: Final = 8

@@ -10,11 +10,11 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.errors import TryLater
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
-from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
-from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
-from coterie_protocols.workflow.secret_usage import ScopedValues, SecretUsage, list_unset_secrets
-from coterie_protocols.workflow.shared_values import SharedRecord
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules, Rules
+from coterie_protocols.workflow.authority.job_authority import JobAuthority, derive_authority
+from coterie_protocols.workflow.blobs.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
+from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, SecretUsage, list_unset_secrets
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 log = structlog.get_logger(__name__)
 

@@ -20,9 +20,14 @@ from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.environment_rules import EnvironmentRules
-from coterie_protocols.workflow.secret_validation import BadValue, validate_environment, validate_name, validate_value
-from coterie_protocols.workflow.shared_values import (
+from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.secrets.secret_validation import (
+    BadValue,
+    validate_environment,
+    validate_name,
+    validate_value,
+)
+from coterie_protocols.workflow.secrets.shared_values import (
     SECRET_RANDOM_BYTES,
     SharedKind,
     SharedRecord,

@@ -24,9 +24,9 @@ from coterie_protocols.policy import Policy, may_run_repository
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, parse_recipients_untrusted
-from coterie_protocols.workflow.secret_usage import ALL, SecretUsage
-from coterie_protocols.workflow.shared_values import (
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, parse_recipients_untrusted
+from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage
+from coterie_protocols.workflow.secrets.shared_values import (
     SharedRecord,
     SharedSelection,
     open_secret_untrusted,

@@ -10,7 +10,7 @@ from coterie.system.disk import require_known_format, translate_disk_errors
 from coterie_protocols.clock.ops import MS_MAX
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
+from coterie_protocols.workflow.secrets.secret_validation import VALUE_BYTES_MAX
 
 ValueKind = Literal["secret", "variable"]
 VALUES_MAX: Final = 100

@@ -28,9 +28,9 @@ from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, seal
-from coterie_protocols.workflow.secret_usage import ScopedValues, SecretUsage
-from coterie_protocols.workflow.secret_validation import (
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, seal
+from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, SecretUsage
+from coterie_protocols.workflow.secrets.secret_validation import (
     BadValue,
     validate_environment,
     validate_name,

@@ -10,8 +10,8 @@ from coterie.node.ports.job_api import JobIdentity
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import Policy, TaskFacts, find_policy_violation
-from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, PARENT_RUN_INPUT
-from coterie_protocols.scheduling.workers import TASK_EVENT
+from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, PARENT_RUN_INPUT
+from coterie_protocols.scheduling.claims.workers import TASK_EVENT
 
 JOB_TASKS_MAX: Final = 1000
 """The number of tasks that one attempt of a job may submit."""

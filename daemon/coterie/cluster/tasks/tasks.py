@@ -21,10 +21,10 @@ from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, RunId, Submit, TriggerKey
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import TaskView as Standing
-from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, PARENT_RUN_INPUT
-from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task, get_worker_tags, is_user_task
+from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, PARENT_RUN_INPUT
+from coterie_protocols.scheduling.claims.workers import TASK_EVENT, build_worker_task, get_worker_tags, is_user_task
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import TaskView as Standing
 from coterie_protocols.stimuli import TaskResult
 
 INLINE_CHARS_MAX: Final = 4096

@@ -16,9 +16,9 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.chains import OutdatedTransition
-from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.scheduling.workflow_starter import SCHEDULE, is_still_triggered
+from coterie_protocols.scheduling.finality.chains import OutdatedTransition
+from coterie_protocols.scheduling.triggers.registrations import Registration
+from coterie_protocols.scheduling.triggers.workflow_starter import SCHEDULE, is_still_triggered
 
 LAUNCHES_PER_WORKFLOW_MAX: Final = 4
 """A member that takes over a workflow evaluates all activities of the last hour, while it must renew its leases."""

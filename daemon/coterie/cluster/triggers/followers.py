@@ -4,14 +4,14 @@ from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
-from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.plan import read_workflow
-from coterie_protocols.workflow.privileged_jobs import list_privileged_jobs
-from coterie_protocols.workflow.repository_scope import may_follow
-from coterie_protocols.workflow.token_permissions import get_default_permissions
-from coterie_protocols.workflow.trigger_filters import matches_workflow
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN
+from coterie_protocols.workflow.authority.privileged_jobs import list_privileged_jobs
+from coterie_protocols.workflow.authority.repository_scope import may_follow
+from coterie_protocols.workflow.authority.token_permissions import get_default_permissions
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
+from coterie_protocols.workflow.events.trigger_filters import matches_workflow
+from coterie_protocols.workflow.planning.plan import read_workflow
 
 
 async def find_privileged_follower(

@@ -23,16 +23,16 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient, NotFound, TryLater
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.approval import APPROVAL_FILE
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
+from coterie_protocols.workflow.authority.repository_scope import may_follow
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
+from coterie_protocols.workflow.blobs.registration import RegisteredWorkflow, decode_registration_untrusted
+from coterie_protocols.workflow.events.trigger_filters import decide
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
-from coterie_protocols.workflow.repository_scope import may_follow
+from coterie_protocols.workflow.planning.static_contexts import build_repository_payload
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
-from coterie_protocols.workflow.secret_usage import find_secret_usage
-from coterie_protocols.workflow.static_contexts import build_repository_payload
-from coterie_protocols.workflow.trigger_filters import decide
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage
 
 SCHEDULE: Final = "schedule"
 

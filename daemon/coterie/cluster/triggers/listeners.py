@@ -7,12 +7,12 @@ from typing import Final
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
+from coterie_protocols.workflow.blobs.registration import decode_registration_untrusted
+from coterie_protocols.workflow.events.trigger_filters import TriggerDecision, decide
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.plan import parse_triggers
-from coterie_protocols.workflow.registration import decode_registration_untrusted
+from coterie_protocols.workflow.planning.plan import parse_triggers
+from coterie_protocols.workflow.planning.static_contexts import complete_payload
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import complete_payload
-from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide
 
 CACHED_MAX: Final = 10_000
 """The maximum number of cached workflows. Each takes about a kilobyte."""

@@ -17,9 +17,9 @@ from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.workflow.inputs import DISPATCH
-from coterie_protocols.workflow.trigger_filters import format_missing_trigger, get_string_at
+from coterie_protocols.scheduling.triggers.registrations import Registration
+from coterie_protocols.workflow.events.trigger_filters import format_missing_trigger, get_string_at
+from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 
 class RepositoryDispatcher(Protocol):

@@ -11,9 +11,9 @@ from typing import Final
 from coterie.cluster.repository_lookup import find_repository
 from coterie.cluster.triggers.listeners import Listener
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
-from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.repositories import Repository, derive_repository_id
-from coterie_protocols.workflow.repository_scope import get_source_name
+from coterie_protocols.scheduling.triggers.registrations import Registration
+from coterie_protocols.workflow.authority.repository_scope import get_source_name
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 NAME_CHARS_MAX: Final = 200

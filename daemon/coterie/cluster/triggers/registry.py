@@ -31,14 +31,14 @@ from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError, format_truncated_list
-from coterie_protocols.scheduling.cron import find_next_time
-from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
-from coterie_protocols.workflow.calls import CALL
-from coterie_protocols.workflow.inputs import resolve_inputs
+from coterie_protocols.scheduling.triggers.cron import find_next_time
+from coterie_protocols.scheduling.triggers.registrations import Registration
+from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN
+from coterie_protocols.workflow.blobs.registration import RegisteredWorkflow, encode_registration
 from coterie_protocols.workflow.model import InputSpec, Plan
-from coterie_protocols.workflow.plan import plan_workflow, read_workflow
-from coterie_protocols.workflow.registration import RegisteredWorkflow, encode_registration
+from coterie_protocols.workflow.planning.calls import CALL
+from coterie_protocols.workflow.planning.inputs import resolve_inputs
+from coterie_protocols.workflow.planning.plan import plan_workflow, read_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 CRON_CHARS_MAX: Final = 200

@@ -6,12 +6,12 @@ from typing import Final
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.names import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.reruns import get_run_attempt
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
+from coterie_protocols.scheduling.runs.reruns import get_run_attempt
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.static_contexts import build_repository_payload, build_user_payload
-from coterie_protocols.workflow.trigger_filters import get_string_at
+from coterie_protocols.workflow.planning.static_contexts import build_repository_payload, build_user_payload
 
 RUN_STATUSES: Final = {"requested": "queued", "in_progress": "in_progress", "completed": "completed"}
 

@@ -28,7 +28,7 @@ from coterie.engine.templates import find_template_references
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.errors import UserError
 from coterie_protocols.resources import NO_RESOURCES, Resources
-from coterie_protocols.workflow.steps import validate_id
+from coterie_protocols.workflow.syntax.steps import validate_id
 
 Placement = Literal["job", "run"]
 LISTED_STEPS_MAX: Final = 5

@@ -9,10 +9,10 @@ from coterie.engine.planning.spec_values import check_json
 from coterie.engine.templates import CONTEXTS
 from coterie_protocols.workflow.expressions.template import OPEN
 from coterie_protocols.workflow.model import Position, Problem
-from coterie_protocols.workflow.yaml_errors import MERGE_KEY_ERROR, is_merge
-from coterie_protocols.workflow.yaml_nodes import Mapping, MappingEntry, Node, Scalar, Sequence
-from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
-from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
+from coterie_protocols.workflow.syntax.yaml_errors import MERGE_KEY_ERROR, is_merge
+from coterie_protocols.workflow.syntax.yaml_nodes import Mapping, MappingEntry, Node, Scalar, Sequence
+from coterie_protocols.workflow.syntax.yaml_reader import read_yaml_untrusted
+from coterie_protocols.workflow.syntax.yaml_text import FILE_BYTES_MAX
 
 START: Final = Position(1, 1)
 
@@ -67,10 +67,10 @@ class FileText:
         node, condition = self.find_node(path), path[-1] == "if"
         if not isinstance(node, Scalar) or not (condition or OPEN in node.text):
             return otherwise
-        from coterie_protocols.workflow import shapes
-        from coterie_protocols.workflow.availability import ExpressionScope
-        from coterie_protocols.workflow.checker import check
         from coterie_protocols.workflow.diagnostics import Diagnostics
+        from coterie_protocols.workflow.syntax import shapes
+        from coterie_protocols.workflow.syntax.availability import ExpressionScope
+        from coterie_protocols.workflow.syntax.checker import check
 
         diagnostics = Diagnostics(self.text)
         check(

@@ -11,7 +11,7 @@ from coterie.engine.model import WorkflowSpec
 from coterie.engine.planning.spec_values import ID_CHARS_MAX, InvalidSpec
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
+from coterie_protocols.workflow.syntax.yaml_text import FILE_BYTES_MAX
 
 INCLUDE_DEPTH_MAX: Final = 10
 """The maximum nesting depth of included workflow files."""

@@ -7,7 +7,7 @@ import trio
 from pydantic import Field
 
 from coterie.cli.render.formatting import shorten_run_id
-from coterie.cli.workflow.paused_jobs import (
+from coterie.cli.runs.paused_jobs import (
     connect_to_pause,
     find_cluster_run,
     find_work_tree,

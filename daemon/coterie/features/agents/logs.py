@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.log_blocks import split_blocks
 from coterie.cli.render.log_text import format_log_line
-from coterie.cli.workflow.targets import find_job
+from coterie.cli.runs.targets import find_job
 from coterie.client.calls.client import Client
 from coterie.features.agents.quoting import format_call, quote_lines, quote_name, take_last_lines
 from coterie.formats.documents import RunDocument

@@ -27,9 +27,9 @@ from coterie.cli.render.insights import (
     list_timing_rows,
 )
 from coterie.cli.render.run_context import format_breakage
-from coterie.cli.workflow.paused_jobs import list_pauses
-from coterie.cli.workflow.repository_reports import select_repository
-from coterie.cli.workflow.status import fetch_row, format_rerun_command, should_suggest_rerun
+from coterie.cli.runs.paused_jobs import list_pauses
+from coterie.cli.runs.repository_reports import select_repository
+from coterie.cli.runs.status import fetch_row, format_rerun_command, should_suggest_rerun
 from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.failures import find_errors
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval

@@ -11,10 +11,10 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from coterie.cli.render.formatting import shorten_run_id
-from coterie.cli.workflow.explain import explain_run as explain_jobs
+from coterie.cli.runs.explain import explain_run as explain_jobs
+from coterie.cli.runs.paused_jobs import list_pauses
+from coterie.cli.runs.targets import find_run_with, find_target, is_execution
 from coterie.cli.workflow.pause_options import build_pause_field
-from coterie.cli.workflow.paused_jobs import list_pauses
-from coterie.cli.workflow.targets import find_run_with, find_target, is_execution
 from coterie.client.calls.client import Client, find_client
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.features.agents.artifacts import list_artifacts, read_artifact
@@ -31,7 +31,7 @@ from coterie.features.agents.reports import (
 from coterie.features.agents.submission import InputValue, submit_workflow
 from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.workers import TASK_EVENT
+from coterie_protocols.scheduling.claims.workers import TASK_EVENT
 
 WAIT_S: Final = 45
 """The default wait. Many agents time out a call after one minute."""

@@ -14,7 +14,7 @@ import click
 
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.output import print_json, print_message, print_text
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND, find_jobs, is_execution
+from coterie.cli.runs.targets import HTTP_NOT_FOUND, find_jobs, is_execution
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:

@@ -9,34 +9,34 @@ from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.check_names import format_check_name, read_workflow_name
+from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.reporting.commit_runs import REPORTED_EVENTS
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
-from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.pushing_steps import appears_to_push
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.action_reference import iter_action_names
-from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
-from coterie_protocols.workflow.job_names import format_job_name
-from coterie_protocols.workflow.model import PlannedJob, Step, Submission, Trigger
-from coterie_protocols.workflow.plan import plan_workflow, read_workflow
-from coterie_protocols.workflow.secret_usage import (
-    SecretUsage,
-    find_environments_by_secret,
-    find_secret_usage,
-    mentions_token,
-)
-from coterie_protocols.workflow.secret_validation import list_token_names
-from coterie_protocols.workflow.static_contexts import build_static_contexts, build_static_github_context
-from coterie_protocols.workflow.token_permissions import (
+from coterie_protocols.workflow.authority.token_permissions import (
     WRITE_ALL,
     get_default_permissions,
     requests_identity,
     resolve_permissions,
 )
-from coterie_protocols.workflow.trigger_filters import matches_workflow
-from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
+from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_identity
+from coterie_protocols.workflow.events.trigger_filters import matches_workflow
+from coterie_protocols.workflow.model import PlannedJob, Step, Submission, Trigger
+from coterie_protocols.workflow.planning.deferred_jobs import evaluate_call_arguments, plan_call
+from coterie_protocols.workflow.planning.job_names import format_job_name
+from coterie_protocols.workflow.planning.plan import plan_workflow, read_workflow
+from coterie_protocols.workflow.planning.static_contexts import build_static_contexts, build_static_github_context
+from coterie_protocols.workflow.secrets.secret_usage import (
+    SecretUsage,
+    find_environments_by_secret,
+    find_secret_usage,
+    mentions_token,
+)
+from coterie_protocols.workflow.secrets.secret_validation import list_token_names
+from coterie_protocols.workflow.syntax.action_reference import iter_action_names
 
 _HOSTED_ACTIONS: Final = {
     "actions/deploy-pages": "it deploys to GitHub Pages",

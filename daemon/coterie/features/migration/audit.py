@@ -13,15 +13,15 @@ from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.workflow_modes import compute_digest, read_modes
 from coterie.features.migration.state import OWN_PREFIX, MigrationState, build_binding_key, fetch_state
 from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.client.responses import APP_SOURCE, ApiResponse
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import parse_host
 from coterie.forge.permissions import find_command_obstacles
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
-from coterie.forge.responses import APP_SOURCE, ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS, add_token_advice
-from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 

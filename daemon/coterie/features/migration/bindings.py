@@ -3,10 +3,10 @@
 from typing import Final
 from urllib.parse import quote
 
-from coterie.forge.api import GitHubApi
 from coterie.forge.branch_rules import RequiredCheck
-from coterie.forge.responses import ApiError, is_denied
-from coterie.forge.tokens import build_token_url
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
+from coterie.forge.credentials.tokens import build_token_url
 
 ANY_SOURCE: Final = -1
 """In branch protection. Without an `app_id`, GitHub would bind the check to the App that last provided it."""

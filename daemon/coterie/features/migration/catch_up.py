@@ -7,16 +7,16 @@ from typing import Final
 
 from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.cluster.workflow_modes import get_file_name
-from coterie.forge.repositories.activities import Activity
+from coterie.forge.events.activities import Activity
+from coterie.forge.events.events import RepositoryEvent, build_push_events
+from coterie.forge.events.payloads import complete_event
+from coterie.forge.events.pull_request_events import PullRequestEvents, is_from_fork
+from coterie.forge.events.pushers import PusherFinder
+from coterie.forge.events.pushes import BRANCH, Refs, read_push
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import PULL_PREFIX
-from coterie.forge.repositories.events import RepositoryEvent, build_push_events
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document, list_pull_requests
-from coterie.forge.repositories.payloads import complete_event
-from coterie.forge.repositories.pull_request_events import PullRequestEvents, is_from_fork
-from coterie.forge.repositories.pushers import PusherFinder
-from coterie.forge.repositories.pushes import BRANCH, Refs, read_push
 from coterie_protocols.errors import TryLater
 
 SHADOWED_PULL_REQUESTS_MAX: Final = 5

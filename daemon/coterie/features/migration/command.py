@@ -12,7 +12,7 @@ from coterie.cli.forge.locations import read_token, resolve_location
 from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
-from coterie.cli.workflow.recorded_names import refresh_recorded_names
+from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.connection import StreamEnded
 from coterie.formats.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
 from coterie.formats.humanize import format_duration

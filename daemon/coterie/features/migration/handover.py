@@ -27,11 +27,11 @@ from coterie.features.migration.catch_up import CatchUp
 from coterie.features.migration.state import WRITE_DEFAULT_KEY, MigrationState, build_binding_key
 from coterie.features.migration.unfinished_runs import cancel_waiting_runs
 from coterie.forge.branch_rules import RequiredCheck
-from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.client.responses import ApiError, is_denied, is_temporary
+from coterie.forge.events.events import RepositoryEvent
+from coterie.forge.events.pushes import Refs, read_refs
 from coterie.forge.repositories.forge_queries import list_pull_requests
-from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync
-from coterie.forge.responses import ApiError, is_denied, is_temporary
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId

@@ -9,13 +9,13 @@ from urllib.parse import quote
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES
 from coterie.cluster.views import EnvironmentView
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.hosts import Host
 from coterie.forge.permissions import parse_person
-from coterie.forge.responses import ApiError, is_denied
 from coterie_protocols.clock.people import format_team_approver, name_forge_approver
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.secret_validation import BadValue
+from coterie_protocols.workflow.secrets.secret_validation import BadValue
 
 
 @dataclass(slots=True)

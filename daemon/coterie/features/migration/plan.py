@@ -9,10 +9,10 @@ from coterie.features.migration.imports import Importer
 from coterie.features.migration.state import MigrationState
 from coterie.features.migration.views import MigrationStep
 from coterie.forge.branch_rules import RequiredCheck
-from coterie.forge.tokens import build_token_url
+from coterie.forge.credentials.tokens import build_token_url
 from coterie_protocols.errors import NotFound, UserError, suggest_names
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.secret_usage import ALL
+from coterie_protocols.workflow.secrets.secret_usage import ALL
 
 
 def complete_obstacles(state: MigrationState, importer: Importer) -> None:

@@ -27,14 +27,14 @@ from coterie.features.migration.views import (
     MissingSecretView,
     RequiredCheckView,
 )
+from coterie.forge.credentials.tokens import format_token_advice, needs_new_token
 from coterie.forge.permissions import find_command_obstacles
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.listing import list_expiries, list_handover_problems
-from coterie.forge.tokens import format_token_advice, needs_new_token
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
-from coterie_protocols.workflow.secret_usage import ALL, RUNNER_DEBUG_NAMES
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, list_token_names
+from coterie_protocols.workflow.secrets.secret_usage import ALL, RUNNER_DEBUG_NAMES
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, list_token_names
 
 
 @dataclass(slots=True)

@@ -9,12 +9,12 @@ from typing import Final
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.workflow_modes import UNDO, Mode, list_interrupted, list_touched
 from coterie.features.migration.assessment import Assessment, assess_workflows, describe_link
-from coterie.forge.api import GitHubApi
-from coterie.forge.app_key import AppKey
 from coterie.forge.branch_rules import RequiredCheck, fetch_branch_rules, identify_sources, is_required
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.credentials.app_key import AppKey
+from coterie.forge.events.pushes import Refs, read_refs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.forge_actions import ForgeActions, WorkflowStates
-from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic

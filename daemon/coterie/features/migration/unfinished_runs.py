@@ -9,8 +9,8 @@ from coterie.features.migration.state import MigrationState
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.approval import get_gate, has_unevaluated_condition
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.authority.approval import get_gate, has_unevaluated_condition
+from coterie_protocols.scheduling.runs.run import Run
 
 _UNFINISHED: Final = frozenset({"requested", "pending", "queued", "waiting", "in_progress"})
 _RISK: Final = "which could deploy an older commit after a newer one; let them finish, or cancel them"

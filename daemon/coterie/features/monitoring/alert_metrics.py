@@ -15,10 +15,10 @@ from prometheus_client.registry import Collector
 
 from coterie.cluster.retention.inventory import Inventory
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.scheduling.cron import find_last_times
-from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.authority.approval import get_gate
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.cron import find_last_times
+from coterie_protocols.scheduling.triggers.registrations import Registration
 
 WORKFLOWS_MAX: Final = 50
 """The maximum number of scheduled workflows that are exported, since each has its own time series."""

@@ -23,17 +23,21 @@ from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.claims.task_facts import get_top_level_job
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import ClaimRecord
-from coterie_protocols.scheduling.task_facts import get_top_level_job
-from coterie_protocols.workflow.calls import find_remote_call
-from coterie_protocols.workflow.environments import get_denial_reason
-from coterie_protocols.workflow.job_authority import JobAuthority, get_declared_authority, get_planned_authority
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import ClaimRecord
+from coterie_protocols.workflow.authority.environments import get_denial_reason
+from coterie_protocols.workflow.authority.job_authority import (
+    JobAuthority,
+    get_declared_authority,
+    get_planned_authority,
+)
 from coterie_protocols.workflow.model import PlannedJob, Submission
-from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
-from coterie_protocols.workflow.static_contexts import SERVER_URL
-from coterie_protocols.workflow.task_specs import format_environment
+from coterie_protocols.workflow.planning.calls import find_remote_call
+from coterie_protocols.workflow.planning.static_contexts import SERVER_URL
+from coterie_protocols.workflow.planning.task_specs import format_environment
+from coterie_protocols.workflow.secrets.secret_usage import ALL, find_secret_usage
 
 CLEANUP_S_MAX: Final = 300
 """How long after a cancellation a job still gets tokens, for the steps that clean up."""

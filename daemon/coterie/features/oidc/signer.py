@@ -25,8 +25,8 @@ from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.errors import BadMessage, NotAllowed, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task import ClaimRecord
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import ClaimRecord
 
 SIGNER_SERVICE: Final = "oidc"
 TOKEN_S: Final = 300

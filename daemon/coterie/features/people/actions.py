@@ -9,16 +9,16 @@ from coterie.cluster.runs.approvals import decide_tasks, list_waiting_gates
 from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import require_capacity
 from coterie.cluster.view_builders import format_run_command
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.permissions import Permission, fetch_permission, is_team_member, resolve_approver
 from coterie.forge.sync.service import RepositoryService
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
-from coterie_protocols.scheduling.approval import SELF_REVIEW_DENIED, Gate, is_fork_request, may_decide
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.environments import has_unknown_actor, is_self_review
+from coterie_protocols.scheduling.authority.approval import SELF_REVIEW_DENIED, Gate, is_fork_request, may_decide
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.environments import has_unknown_actor, is_self_review
 
 _Gates = Sequence[tuple[TaskSpec, Gate]]
 

@@ -18,24 +18,24 @@ from coterie.cluster.runs.fork_requests import find_request_key, get_decision
 from coterie.cluster.runs.reruns import NothingToRerun
 from coterie.features.people.actions import PersonActions
 from coterie.features.people.comments import CommandComment, CommentReader, react, reply
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
+from coterie.forge.events.pull_request_events import is_from_fork, parse_commit_id
+from coterie.forge.events.pushes import BRANCH
 from coterie.forge.permissions import ADMINISTRATOR_HINT, fetch_permission, is_gitea_bot
 from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request
-from coterie.forge.repositories.pull_request_events import is_from_fork, parse_commit_id
-from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.forge.repositories.repository_sync import format_with_hint
-from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import build_transition
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
-from coterie_protocols.scheduling.approval import is_fork_request
-from coterie_protocols.scheduling.chains import OutdatedTransition
+from coterie_protocols.scheduling.authority.approval import is_fork_request
+from coterie_protocols.scheduling.finality.chains import OutdatedTransition
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.scheduling.reruns import get_run_attempt
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.reruns import get_run_attempt
+from coterie_protocols.scheduling.runs.run import Run
 
 COMMANDS_PER_POLL_MAX: Final = 10
 FLOOD_RESERVED_WRITES: Final = 3 * RESERVED_WRITES

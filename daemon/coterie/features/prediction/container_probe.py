@@ -27,7 +27,7 @@ from coterie.features.prediction.machine import Machine
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 PROBE_S_MAX: Final = 90.0

@@ -9,7 +9,7 @@ from coterie.actions.runner.built_in.docker_lists import parse_items
 from coterie.actions.runner.images.image_names import IMAGE_NAME_HINT, is_valid_image_name
 from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.obstacle import Obstacle
-from coterie_protocols.workflow.action_reference import ImageAction, read_reference
+from coterie_protocols.workflow.syntax.action_reference import ImageAction, read_reference
 
 _PLACEHOLDER: Final = re.compile(r"[$`{%]|^[@_]$")
 """An unknown value, or text that the shell or `xargs` replaces."""

@@ -10,10 +10,10 @@ from typing import Final
 from coterie.actions.source.requirements import read_local_action
 from coterie.features.prediction.known_values import UNKNOWN, KnownValues
 from coterie.system.machine import get_architecture
-from coterie_protocols.workflow.action_file import Composite
-from coterie_protocols.workflow.action_reference import LocalAction, RepositoryAction, SelfAction, read_reference
 from coterie_protocols.workflow.model import Defaults, Json, PlannedJob, Step, Submission
-from coterie_protocols.workflow.static_contexts import build_static_contexts
+from coterie_protocols.workflow.planning.static_contexts import build_static_contexts
+from coterie_protocols.workflow.syntax.action_file import Composite
+from coterie_protocols.workflow.syntax.action_reference import LocalAction, RepositoryAction, SelfAction, read_reference
 
 ACTIONS_MAX: Final = 100
 """The maximum number of uses of composite actions that are expanded in one job."""

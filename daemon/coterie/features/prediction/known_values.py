@@ -16,7 +16,7 @@ from coterie_protocols.workflow.expressions import (
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Index, Logical, Node, Not, walk
 from coterie_protocols.workflow.expressions.template import split_template
 from coterie_protocols.workflow.model import Json
-from coterie_protocols.workflow.pending_values import PENDING
+from coterie_protocols.workflow.planning.pending_values import PENDING
 
 UNKNOWN: Final = PENDING
 """What an expression without a known value leaves in a script."""

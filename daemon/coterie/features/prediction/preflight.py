@@ -16,17 +16,22 @@ from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.obstacle import Conflict, Obstacle
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_publish_options
 from coterie.features.prediction.step_obstacles import StepInspector
-from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, list_unserved
+from coterie.forge.events.served_events import ALL_SERVED_EVENTS, list_unserved
 from coterie.formats.humanize import format_names
 from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_PREFIX
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
+from coterie_protocols.workflow.authority.token_permissions import (
+    WRITE_ALL,
+    Permissions,
+    names_identity,
+    resolve_permissions,
+)
+from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_identity
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
-from coterie_protocols.workflow.run_options import is_other_platform
-from coterie_protocols.workflow.secret_usage import mentions_token
-from coterie_protocols.workflow.token_permissions import WRITE_ALL, Permissions, names_identity, resolve_permissions
-from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
+from coterie_protocols.workflow.planning.run_options import is_other_platform
+from coterie_protocols.workflow.secrets.secret_usage import mentions_token
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
 
 _CHECK_RUN_ID: Final = re.compile(r"(?<![\w.-])job(?:\.check_run_id(?![\w-])|\['check_run_id'\])", re.IGNORECASE)
 _IDENTITY_USE: Final = re.compile(

@@ -24,9 +24,9 @@ from coterie.features.relay.grant import RelayError
 from coterie.features.relay.job_quota import JobQuota
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import Upstream, require_unambiguous_path
+from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.public_fields import select_anonymous_fields
 from coterie.forge.repositories.forge_queries import fetch_status
-from coterie.forge.responses import ApiError, is_denied
 from coterie.forge.shared_actions import is_shared_with
 from coterie.node.ports.relay import API_PATH, REPOSITORY_PATH, SHARED_PATH
 from coterie_protocols.errors import BadMessage, UserError

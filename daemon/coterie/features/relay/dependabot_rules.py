@@ -7,7 +7,7 @@ not change where a pull request is merged.
 from typing import Final
 
 from coterie.features.relay.grant import Grant, RelayError
-from coterie_protocols.scheduling.trust import is_dependabot_branch
+from coterie_protocols.scheduling.authority.trust import is_dependabot_branch
 
 _REMEDY: Final = "do this in a `workflow_run` workflow, or pass a token that was stored with `--dependabot`"
 

@@ -14,10 +14,10 @@ import trio
 
 from coterie.actions.runner.service.http import HttpRequest, JobConnections
 from coterie.features.relay.git.git_protocol import RefUpdate
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
-from coterie.forge.tokens import Token
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.token_permissions import Permissions, has_permission
+from coterie_protocols.workflow.authority.token_permissions import Permissions, has_permission
 
 CREATED_COMMITS_MAX: Final = 100
 TAG_LOCK_S_MAX: Final = 300.0

@@ -17,7 +17,7 @@ from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie.node.ports.relay import TOKEN_PREFIX, JobToken, PermissionResolver
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
-from coterie_protocols.workflow.token_permissions import get_default_permissions
+from coterie_protocols.workflow.authority.token_permissions import get_default_permissions
 
 
 @dataclass(slots=True)

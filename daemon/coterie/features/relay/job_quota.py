@@ -10,9 +10,9 @@ import httpx
 import trio
 
 from coterie.features.relay.grant import RelayError
-from coterie.forge.rate_limits import RESERVED_FRACTION, RateLimiter, classify_bucket
+from coterie.forge.client.rate_limits import RESERVED_FRACTION, RateLimiter, classify_bucket
+from coterie.forge.client.write_budget import WriteBudget
 from coterie.forge.reporting.reports import RESERVED_WRITES
-from coterie.forge.write_budget import WriteBudget
 from coterie_protocols.bounded_cache import BoundedCache
 
 RESERVED_FROM_JOBS: Final = RESERVED_FRACTION + 0.05

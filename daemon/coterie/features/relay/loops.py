@@ -12,13 +12,13 @@ import structlog
 
 from coterie.cluster.repository_records import JOB_PUSHES, ROUND_PREFIX, update_notes
 from coterie.features.relay.grant import RelayError
+from coterie.forge.client.responses import ApiError
 from coterie.forge.repositories.forge_actions import ForgeRun
-from coterie.forge.responses import ApiError
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.repositories import build_topic
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN
 
 ROUNDS_MAX: Final = 10
 """A person can push while the forge is still running a job's push, but hardly this often in a row."""

@@ -10,11 +10,11 @@ from urllib.parse import quote
 from wcmatch import glob
 
 from coterie.features.relay.git.git_protocol import RefUpdate
-from coterie.forge.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.responses import ApiError, RateLimited
+from coterie.forge.events.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.gitea_patterns import matches_glob, matches_tag_pattern
 from coterie.forge.repositories.forge_queries import Document
-from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
-from coterie.forge.responses import ApiError, RateLimited
 
 T = TypeVar("T")
 

@@ -18,8 +18,8 @@ from coterie.features.relay.git.push_checks import Quarantine, open_quarantine
 from coterie.features.relay.git.ref_names import BRANCH, TAG, is_valid_ref
 from coterie.features.relay.grant import Grant, RelayError
 from coterie.features.relay.protection import find_auto_merge, is_branch_protected, is_tag_protected
-from coterie.forge.api import GitHubApi
-from coterie.forge.tokens import build_git_authorization
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.credentials.tokens import build_git_authorization
 from coterie_protocols.errors import UserError
 
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"

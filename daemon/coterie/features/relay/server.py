@@ -27,12 +27,12 @@ from coterie.features.relay.handshake import RelayReply, RelayRequest, receive_m
 from coterie.features.relay.job_quota import JobQuota
 from coterie.features.relay.loops import LoopGuard, find_detection_time
 from coterie.features.relay.ref_rules import RefRules
-from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.app_key import AppKey, Installation
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.client.write_budget import WriteBudgets
+from coterie.forge.credentials.app_key import AppKey, Installation
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_actions import ForgeActions, ForgeRun
 from coterie.forge.repositories.git import GitRepository
-from coterie.forge.write_budget import WriteBudgets
 from coterie.node.interface import Node
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.disk import make_private_dir
@@ -40,16 +40,16 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.trust import get_declared_origin
-from coterie_protocols.workflow.job_authority import derive_authority
-from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.token_permissions import (
+from coterie_protocols.scheduling.authority.trust import get_declared_origin
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.job_authority import derive_authority
+from coterie_protocols.workflow.authority.token_permissions import (
     Permissions,
     intersect_permissions,
     merge_permissions,
     resolve_permissions,
 )
+from coterie_protocols.workflow.model import Submission
 
 HANDSHAKE_S_MAX: Final = 30.0
 CLAIM_WAIT_S_MAX: Final = 10.0

@@ -1,6 +1,6 @@
 """Denies the writes to which Gitea and Forgejo react with a change that pollers could not tell from a person's.
 
-`forge/repositories/job_effects.py` recognizes the side effects that follow from a job's recorded pushes.
+`forge/events/job_effects.py` recognizes the side effects that follow from a job's recorded pushes.
 """
 
 import secrets
@@ -19,9 +19,9 @@ from coterie.features.relay.git.ref_names import BRANCH, TAG
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.protection import fetch_optional, has_auto_merge, list_open_pull_requests
 from coterie.features.relay.ref_rules import RefRules
+from coterie.forge.events.pull_request_events import get_head_branch, is_from_fork
+from coterie.forge.events.pushers import PusherFinder
 from coterie.forge.repositories.forge_queries import Document
-from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork
-from coterie.forge.repositories.pushers import PusherFinder
 
 TAG_WAIT_S_MAX: Final = 3.0
 """The whole wait is spent on a tag that is too old for the activity log."""

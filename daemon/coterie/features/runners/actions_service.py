@@ -12,8 +12,8 @@ import httpx
 import trio
 
 from coterie.features.runners.scopes import RunnerScope
-from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError, ApiResponse, ForgeUnreachable, extract_error_message
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ApiResponse, ForgeUnreachable, extract_error_message
 
 API_VERSION: Final = "6.0-preview"
 RENEWAL_MARGIN_S: Final = 60.0

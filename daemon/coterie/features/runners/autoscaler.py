@@ -11,7 +11,7 @@ from coterie.features.runners.fleet import Fleet
 from coterie.features.runners.messages import QueueUpdate
 from coterie.features.runners.ports import JobQueue, RunnerBackend
 from coterie.features.runners.provisioner import Provisioner
-from coterie.forge.responses import ApiError
+from coterie.forge.client.responses import ApiError
 from coterie_protocols.errors import UserError
 
 RECONCILE_INTERVAL_S: Final = 5.0

@@ -15,9 +15,9 @@ from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts
-from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.workers import is_for_workers
-from coterie_protocols.workflow.inputs import DISPATCH
+from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.runs.run import Run, RunStatus
+from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 SECRET: Final = "RUNNER_SECRET"
 FILE: Final = "github-runner.yml"

@@ -17,8 +17,8 @@ from coterie.features.runners.fleet import RegisteredRunner
 from coterie.features.runners.messages import QueueUpdate
 from coterie.features.runners.ports import RunnerLaunch
 from coterie.features.runners.scopes import RunnerScope
-from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError, ApiResponse, ForgeUnreachable, extract_error_message
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ApiResponse, ForgeUnreachable, extract_error_message
 
 POLL_S: Final = 5.0
 REGISTER_PATH: Final = "api/actions/runner.v1.RunnerService/Register"

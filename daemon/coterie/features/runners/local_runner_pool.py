@@ -20,7 +20,7 @@ from coterie.features.runners.ports import RunnerLaunch
 from coterie_protocols.clock.ops import RunId, Status
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 LINES_SHOWN: Final = 12

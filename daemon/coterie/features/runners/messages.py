@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.forge.responses import ApiError
+from coterie.forge.client.responses import ApiError
 
 JOB_MESSAGES_TYPE: Final = "RunnerScaleSetJobMessages"
 ASSIGNED_JOBS_KEY: Final = "totalAssignedJobs"

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from coterie.features.runners.fleet import Phase, RegisteredRunner, RunnerCapacity
 from coterie.features.runners.messages import QueueUpdate
-from coterie.forge.responses import ApiError
+from coterie.forge.client.responses import ApiError
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,11 +18,11 @@ from coterie.features.runners.scopes import (
     require_organization,
     require_private,
 )
-from coterie.forge.api import GitHubApi
-from coterie.forge.app_key import AppKey
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError
+from coterie.forge.credentials.app_key import AppKey
+from coterie.forge.credentials.tokens import Token, find_token, list_token_variables
 from coterie.forge.hosts import ForgeKind, detect_forge
-from coterie.forge.responses import ApiError
-from coterie.forge.tokens import Token, find_token, list_token_variables
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError

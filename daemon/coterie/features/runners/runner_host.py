@@ -21,7 +21,7 @@ from coterie.features.runners.autoscaler import AutoscalerStatus
 from coterie.features.runners.local_runner_pool import open_runner_pool
 from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.forge.api import http_client
+from coterie.forge.client.api import http_client
 from coterie.system.exception_groups import find_user_error
 from coterie.system.locations import get_home_dir, get_user_data_dir
 from coterie_protocols.errors import UserError

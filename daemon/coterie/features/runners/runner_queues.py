@@ -16,8 +16,8 @@ from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.features.runners.cluster_provisioner import ClusterProvisioner
 from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.forge.api import http_client
-from coterie.forge.app_key import AppKey
+from coterie.forge.client.api import http_client
+from coterie.forge.credentials.app_key import AppKey
 from coterie.node.interface import Node
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.errors import MISSING_ROLE_HINT, NotAllowed, UserError

@@ -23,7 +23,7 @@ from coterie.features.runners.fleet import RegisteredRunner
 from coterie.features.runners.messages import QueueUpdate, parse_assigned_jobs, parse_queue_message
 from coterie.features.runners.ports import RunnerLaunch, RunnerNameTaken
 from coterie.features.runners.scopes import DEFAULT_GROUP
-from coterie.forge.responses import ApiError, ApiResponse
+from coterie.forge.client.responses import ApiError, ApiResponse
 
 SCALE_SETS: Final = "_apis/runtime/runnerscalesets"
 POLL_S_MAX: Final = 75.0

@@ -11,7 +11,7 @@ from coterie.forge.hosts import Host, parse_owner
 from coterie_protocols.errors import NotAllowed, UserError
 
 if TYPE_CHECKING:
-    from coterie.forge.api import GitHubApi  # not needed for reading the settings
+    from coterie.forge.client.api import GitHubApi  # not needed for reading the settings
 
 _REPOSITORY: Final = re.compile(r"(?P<owner>(?:.*/)?[^/:]+)/(?P<name>[A-Za-z0-9._-]+)")
 DEFAULT_GROUP: Final = 1

@@ -6,15 +6,15 @@ from typing import Final
 
 import httpx
 
-from coterie.forge.api import GitHubApi
-from coterie.forge.app_key import AppKey
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.rate_limits import RateLimiter
+from coterie.forge.client.responses import ApiError, ApiResponse
+from coterie.forge.client.write_budget import WriteBudgets
+from coterie.forge.credentials.app_key import AppKey
+from coterie.forge.credentials.tokens import Token, find_token, list_token_variables
 from coterie.forge.hosts import Host, Owner, detect_forge
-from coterie.forge.rate_limits import RateLimiter
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.senders import CheckRunSender, CommitStatusSender, ReportSender
-from coterie.forge.responses import ApiError, ApiResponse
-from coterie.forge.tokens import Token, find_token, list_token_variables
-from coterie.forge.write_budget import WriteBudgets
 from coterie_protocols.bounded_cache import BoundedCache
 
 TOKENS_MAX: Final = 64

@@ -5,7 +5,7 @@ from math import inf
 
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.workflow_starter import SYNC_GRACE_PERIOD_S
+from coterie_protocols.scheduling.triggers.workflow_starter import SYNC_GRACE_PERIOD_S
 from coterie_protocols.stimuli import Instant
 
 

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError, is_denied
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
 
 
 @dataclass(frozen=True, slots=True)

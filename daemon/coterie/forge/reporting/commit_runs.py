@@ -7,7 +7,7 @@ from typing import Final
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 REPORTED_EVENTS: Final = ("push", "pull_request", "pull_request_target", "merge_group")
 """The events whose runs judge a commit. A failed schedule or deployment must not block a pull request."""

@@ -15,7 +15,8 @@ import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.views import JobStepsView
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, RateLimited
 from coterie.forge.reporting.catch_up import CatchUpTracker
 from coterie.forge.reporting.commit_runs import Commit, find_commit
 from coterie.forge.reporting.duties import FAILING, REPORTED_UNTIL, Duty, Election
@@ -23,13 +24,12 @@ from coterie.forge.reporting.reconciler import Reconciler, TrackedCommit
 from coterie.forge.reporting.reports import JobReport, strip_cause
 from coterie.forge.reporting.senders import CommitReport, ReportSender, ShownStatus
 from coterie.forge.reporting.wanted import RunViews, WantedStatuses, compute_wanted, get_ended_ms
-from coterie.forge.responses import ApiError, RateLimited
 from coterie.node.interface import Node
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 TICK_S: Final = 2.0
 """The interval at which the reporter looks at the clock and the election. It coalesces bursts of changes."""

@@ -15,7 +15,7 @@ from coterie.formats.humanize import format_duration, truncate_to_line
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import NO_MACHINE
-from coterie_protocols.workflow.task_specs import strip_placeholder
+from coterie_protocols.workflow.planning.task_specs import strip_placeholder
 
 SUMMARIZED_JOBS_MIN: Final = 21
 """A run with this many jobs also has a status for the whole workflow. Before 0.4.0, that was its only status."""

@@ -11,8 +11,9 @@ import structlog
 
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.views import JobStepsView
-from coterie.forge.api import GitHubApi
 from coterie.forge.branch_rules import ACTIONS_APP, fetch_branch_rules, is_required
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
@@ -25,10 +26,9 @@ from coterie.forge.reporting.reports import (
     strip_cause,
 )
 from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annotations, format_summary, truncate_to_bytes
-from coterie.forge.responses import ApiError, is_denied
 from coterie.formats.lines import strip_control_characters
-from coterie_protocols.scheduling.step_records import Annotation
-from coterie_protocols.workflow.trigger_filters import get_string_at
+from coterie_protocols.scheduling.tasks.step_records import Annotation
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 
 CHECK_ANNOTATIONS_MAX: Final = 50
 """GitHub's limit per request. More annotations would cost more writes."""

@@ -10,8 +10,9 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks
-from coterie.forge.api import http_client
-from coterie.forge.app_key import AppKey
+from coterie.forge.client.api import http_client
+from coterie.forge.client.write_budget import WriteBudgets
+from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.hosts import parse_owner
 from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.commit_runs import Commit
@@ -23,7 +24,6 @@ from coterie.forge.reporting.wanted import RunViews
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import read_pollers
-from coterie.forge.write_budget import WriteBudgets
 from coterie.node.interface import Node
 from coterie.system.error_boundaries import keep_running
 from coterie_protocols.errors import UserError

@@ -10,7 +10,7 @@ from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.failure_summary import explain_failed_tests
 from coterie.formats.lines import strip_control_characters
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.tasks.step_records import Annotation
 
 MARKDOWN_BYTES_MAX: Final = 60_000
 """GitHub allows 65,535."""

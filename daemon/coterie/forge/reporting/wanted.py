@@ -14,8 +14,8 @@ from coterie.forge.reporting.reports import STATES, JobReport, build_reports, me
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import OMISSIONS
-from coterie_protocols.scheduling.approval import APPROVAL_JOB, is_fork_request
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.authority.approval import APPROVAL_JOB, is_fork_request
+from coterie_protocols.scheduling.runs.run import Run
 
 
 class RunViews(Protocol):

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
-from coterie.forge.tokens import Token
 from coterie_protocols.scheduling.repositories import Repository
 
 

@@ -15,7 +15,7 @@ from coterie.actions.source.tree import pack_directory
 from coterie.forge.repositories.git import GitRepository
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
+from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX
 
 WORKFLOWS_DIR: str = ".github/workflows"
 WORKFLOWS_MAX: int = 500

@@ -21,14 +21,14 @@ from coterie.cluster.runs.submission import TITLE_CHARS_MAX, get_next_run_number
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.check_names import read_workflow_name
+from coterie.forge.events.events import RepositoryEvent, get_account_id
+from coterie.forge.events.payloads import complete_event, describe_sender
+from coterie.forge.events.pushes import read_commit
 from coterie.forge.repositories.commit_files import list_workflow_files, pack_commit, read_workflow_files
-from coterie.forge.repositories.events import RepositoryEvent, get_account_id
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.host_outages import RETRY_S_MAX, HostOutages
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
-from coterie.forge.repositories.payloads import complete_event, describe_sender
-from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.node.interface import Node
@@ -43,15 +43,15 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.replica.local_requests import require_recordable
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
+from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN
 from coterie_protocols.sync.messages import REUSE_VERSION
+from coterie_protocols.workflow.authority.privileged_jobs import find_artifact_reader
+from coterie_protocols.workflow.events.trigger_filters import decide, get_string_at
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.plan import parse_triggers
-from coterie_protocols.workflow.privileged_jobs import find_artifact_reader
+from coterie_protocols.workflow.planning.plan import parse_triggers
+from coterie_protocols.workflow.planning.static_contexts import build_repository_payload, parse_ref_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import build_repository_payload, parse_ref_metadata
-from coterie_protocols.workflow.tags import read_tags_untrusted
-from coterie_protocols.workflow.trigger_filters import decide, get_string_at
+from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
 
 COMMIT_EVENTS: Final = frozenset({"push", "pull_request", "pull_request_target", "workflow_call"})
 """A workflow that has no other triggers is not registered."""

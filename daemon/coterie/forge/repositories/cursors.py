@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from coterie.cluster.repository_records import read_notes, update_notes
-from coterie.forge.repositories.pushes import Refs
+from coterie.forge.events.pushes import Refs
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import NOTES_MAX, Note, Submit
 from coterie_protocols.clock.transitions import (

@@ -3,8 +3,8 @@
 from typing import Final
 
 from coterie.actions.source.git.repository_names import derive_full_name
+from coterie.forge.events.pushes import BRANCH
 from coterie.forge.repositories.git import GitRepository
-from coterie.forge.repositories.pushes import BRANCH
 
 _COMMON_DEFAULT_BRANCHES: Final = ("main", "master")
 

@@ -15,14 +15,14 @@ from pydantic import BaseModel, ValidationError
 
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.triggers.automatic_runs import place_at_commit
+from coterie.forge.client.responses import ApiError
+from coterie.forge.events.events import RepositoryEvent
+from coterie.forge.events.payloads import complete_event
+from coterie.forge.events.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
-from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.git import GitReadError
-from coterie.forge.repositories.payloads import complete_event
-from coterie.forge.repositories.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription, shadows_pull_request
-from coterie.forge.responses import ApiError
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
@@ -31,9 +31,9 @@ from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.formats.ref_names import expand_ref, shorten_ref
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.chains import OutdatedTransition
+from coterie_protocols.scheduling.finality.chains import OutdatedTransition
 from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC
-from coterie_protocols.workflow.inputs import DISPATCH
+from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 ANSWER_S_MAX: Final = 25.0
 REQUEST_AGE_MS_MAX: Final = 300_000

@@ -9,8 +9,8 @@ from urllib.parse import quote
 
 from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.workflow_modes import get_file_name
-from coterie.forge.api import GitHubApi
-from coterie.forge.responses import ApiError, ApiResponse, is_denied
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, ApiResponse, is_denied
 
 ForgeState = Literal["active", "disabled", "unknown"]
 NEWEST_RUNS_MAX: Final = 50

@@ -5,9 +5,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from coterie.forge.api import PAGE_ITEMS, GitHubApi
-from coterie.forge.responses import ApiError, GraphQLResponse, build_api_error
-from coterie.forge.rest_source import NOT_FOUND
+from coterie.forge.client.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.responses import ApiError, GraphQLResponse, build_api_error
+from coterie.forge.discovery.rest_source import NOT_FOUND
 
 OPEN_PULL_REQUESTS_MAX: Final = 1000
 NEW_CLOSED_PULL_REQUESTS_MAX: Final = 1000

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, APPROVAL_JOB
 from coterie_protocols.workflow.diagnostics import UnplannableWorkflow
-from coterie_protocols.workflow.tags import read_tags_untrusted
+from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
 
 ERRORS_MAX: Final = 10
 MESSAGE_CHARS_MAX: Final = 500

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Protocol
 
+from coterie.forge.events.pushers import Pushers
 from coterie.forge.repositories.access import RepositoryAccess
-from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository

@@ -8,7 +8,7 @@ from typing import Final
 from coterie.forge.repositories.commit_files import read_text_files
 from coterie.forge.repositories.git import GitRepository
 from coterie_protocols.workflow.model import Step
-from coterie_protocols.workflow.plan import read_workflow
+from coterie_protocols.workflow.planning.plan import read_workflow
 
 SCRIPTS_MAX: Final = 50
 """How many of the files that a job names, directly or through other files, are read."""

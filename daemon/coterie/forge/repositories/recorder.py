@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 import trio
 
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
-from coterie.forge.repositories.absences import Absences
+from coterie.forge.events.absences import Absences
 from coterie.forge.repositories.cursors import CursorSnapshot, CursorStore, SharedCursors, State, group_by_subject
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import SYNCED_KEY, Transition
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.chains import OutdatedTransition
+from coterie_protocols.scheduling.finality.chains import OutdatedTransition
 
 FORGE_LAG_S: Final = 3.0
 """The bound on the lag of a forge's replicas that the guarantees assume."""

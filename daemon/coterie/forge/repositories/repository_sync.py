@@ -17,23 +17,23 @@ import trio
 from coterie.cluster.deleted_workflows import DELETED_WORKFLOWS, record_deleted_workflows
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
 from coterie.cluster.runs.fork_requests import get_decision_to_act_on
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import is_temporary
+from coterie.forge.events.job_pushes import JobPushes, OpenRecords
+from coterie.forge.events.pull_requests import PullRequestSync
+from coterie.forge.events.pushers import PusherFinder, Pushers
+from coterie.forge.events.pushes import Refs, read_refs
+from coterie.forge.events.refs import RefSync
+from coterie.forge.events.releases import sync_releases
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.host_outages import HostOutages
-from coterie.forge.repositories.job_pushes import JobPushes, OpenRecords
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
-from coterie.forge.repositories.pull_requests import PullRequestSync
-from coterie.forge.repositories.pushers import PusherFinder, Pushers
-from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.recorder import ChangeRecorder, PollMemory
-from coterie.forge.repositories.refs import RefSync
-from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.responses import is_temporary
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotAllowed, UserError

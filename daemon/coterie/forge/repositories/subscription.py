@@ -5,19 +5,19 @@ from dataclasses import dataclass
 
 from coterie.actions.runner.actions.action_sources import PrivateRemote
 from coterie.cluster.workflow_modes import Mode, get_file_name, get_mode
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.discovery.rest_source import WORKFLOW_DIRS
+from coterie.forge.events.pushes import BRANCH, TAG
+from coterie.forge.events.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
 from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
-from coterie.forge.repositories.pushes import BRANCH, TAG
-from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
-from coterie.forge.rest_source import WORKFLOW_DIRS
 from coterie.forge.shared_actions import find_shared_remote
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.filter_pattern import find_including_pattern
+from coterie_protocols.workflow.events.filter_pattern import find_including_pattern
 from coterie_protocols.workflow.model import Trigger
 
 

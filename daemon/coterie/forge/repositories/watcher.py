@@ -12,14 +12,14 @@ from typing import Any
 import trio
 
 from coterie.actions.source.git.repository_names import build_host_facts, list_repository_names
-from coterie.forge.repositories.absences import Absences
+from coterie.forge.events.absences import Absences
+from coterie.forge.events.pushers import Pushers
+from coterie.forge.events.pushes import BRANCH, read_refs
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import ALL_REFS, CursorSnapshot, mark_applied
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch, find_root_commit
 from coterie.forge.repositories.git import GitRepository, open_repository
-from coterie.forge.repositories.pushers import Pushers
-from coterie.forge.repositories.pushes import BRANCH, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
@@ -28,7 +28,7 @@ from coterie_protocols.clock.transitions import SYNCED_KEY
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, derive_watched_id
-from coterie_protocols.workflow.filter_pattern import validate_pattern
+from coterie_protocols.workflow.events.filter_pattern import validate_pattern
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,9 @@ from urllib.parse import urlsplit
 import trio
 
 from coterie.cluster.workflow_modes import read_modes
-from coterie.forge.api import GitHubApi
-from coterie.forge.clients import ForgeClients
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.clients import ForgeClients
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import ForgeKind, Host, Owner, apply_kind, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.cursors import SharedCursors
@@ -26,7 +27,6 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.sync.added_list import AddedEntry, AddedList
 from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
-from coterie.forge.tokens import Token
 from coterie.formats.hosts import is_loopback_host
 from coterie.node.interface import Node
 from coterie_protocols.errors import NotAllowed, NotFound, UserError

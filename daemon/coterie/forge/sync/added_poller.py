@@ -16,14 +16,14 @@ import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.workflow_modes import acknowledge_modes
+from coterie.forge.client.responses import RateLimited, is_access_error
+from coterie.forge.events.absences import Absences
+from coterie.forge.events.pushers import Pushers
 from coterie.forge.hosts import is_public_host, parse_host
-from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_queries import fetch_statuses
-from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.responses import RateLimited, is_access_error
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.node.interface import Node
@@ -32,9 +32,9 @@ from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.assignment import rank
+from coterie_protocols.scheduling.claims.assignment import rank
 from coterie_protocols.scheduling.repositories import Repository, build_topic
-from coterie_protocols.scheduling.workflow_starter import SYNC_GRACE_PERIOD_S
+from coterie_protocols.scheduling.triggers.workflow_starter import SYNC_GRACE_PERIOD_S
 
 POLLERS: Final = "pollers"
 REPORTERS: Final = "reporters"

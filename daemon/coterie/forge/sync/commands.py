@@ -18,10 +18,10 @@ from coterie.cluster.workflow_modes import (
     require_support,
     write_modes,
 )
+from coterie.forge.events.pushes import read_refs
 from coterie.forge.repositories.commit_files import read_workflow_files
 from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
 from coterie.forge.repositories.git import GitRepository
-from coterie.forge.repositories.pushes import read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watcher import RepositoryWatcher
@@ -32,8 +32,8 @@ from coterie.forge.sync.locations import Location, locate
 from coterie.forge.sync.poller import build_cursors
 from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
-from coterie_protocols.workflow.secret_validation import BadValue
-from coterie_protocols.workflow.tags import read_tags_untrusted
+from coterie_protocols.workflow.secrets.secret_validation import BadValue
+from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
 
 
 @dataclass(slots=True)

@@ -8,9 +8,9 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import find_holder
+from coterie.forge.events.pushers import Pushers
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.names import build_name_prefix
-from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.sync.mirrors import Mirrors

@@ -10,8 +10,8 @@ from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.sync.poller import OwnerPoller
 from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339, unix_ms
-from coterie_protocols.scheduling.cron import find_next_time
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.triggers.cron import find_next_time
 
 
 def build_owner_view(node: Node, poller: OwnerPoller) -> OwnerView:

@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.discovery.models import ScanResult
+from coterie.forge.discovery.scanner import RepositoryScanner, TagCache
 from coterie.forge.hosts import Owner
-from coterie.forge.models import ScanResult
 from coterie.forge.repositories.forge_queries import build_status_queries, fetch_statuses
-from coterie.forge.scanner import RepositoryScanner, TagCache
 from coterie.forge.sync.mirrors import RemoteRepository
 
 

@@ -9,10 +9,10 @@ from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.workflow_modes import OTHERS, get_mode, list_interrupted, read_modes
+from coterie.forge.credentials.tokens import format_token_advice, needs_new_token
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.sync.added_poller import READY, read_pollers
-from coterie.forge.tokens import format_token_advice, needs_new_token
 from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId

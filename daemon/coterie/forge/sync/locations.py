@@ -10,21 +10,21 @@ from urllib.parse import urlsplit
 import trio
 
 from coterie.actions.source.git.repository_names import build_host_facts, normalize_repository_name
-from coterie.forge.clients import ForgeClients
-from coterie.forge.hosts import Host, parse_host
-from coterie.forge.repositories.directories import derive_repository_name
-from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
-from coterie.forge.repositories.git import GitReadError, open_repository
-from coterie.forge.responses import APP_SOURCE, ApiError, ForgeUnreachable
-from coterie.forge.sync.added_list import AddedEntry
-from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_branch
-from coterie.forge.tokens import (
+from coterie.forge.client.clients import ForgeClients
+from coterie.forge.client.responses import APP_SOURCE, ApiError, ForgeUnreachable
+from coterie.forge.credentials.tokens import (
     Token,
     format_token_advice,
     list_token_variables,
     needs_new_token,
     parse_token,
 )
+from coterie.forge.hosts import Host, parse_host
+from coterie.forge.repositories.directories import derive_repository_name
+from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
+from coterie.forge.repositories.git import GitReadError, open_repository
+from coterie.forge.sync.added_list import AddedEntry
+from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_branch
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, derive_repository_id
 

@@ -11,18 +11,18 @@ import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.singleton_tasks import REJECTIONS_MAX, STEP_DOWN_S, SingletonTasks
-from coterie.forge.api import GitHubApi
-from coterie.forge.clients import ForgeClients
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.clients import ForgeClients
+from coterie.forge.client.responses import ApiError, RateLimited, is_access_error, is_temporary
+from coterie.forge.events import pull_requests
+from coterie.forge.events.absences import Absences
+from coterie.forge.events.pushers import Pushers
+from coterie.forge.events.pushes import BRANCH
 from coterie.forge.hosts import Owner
-from coterie.forge.repositories import pull_requests
-from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.cursors import SharedCursors, mark_applied
 from coterie.forge.repositories.names import build_name_prefix
-from coterie.forge.repositories.pushers import Pushers
-from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.responses import ApiError, RateLimited, is_access_error, is_temporary
 from coterie.forge.sync.lister import ListRepositories, RepositorySummary
 from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
 from coterie.node.interface import Node
@@ -30,8 +30,8 @@ from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import matches_pattern
-from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, build_discovery_topic
+from coterie_protocols.scheduling.triggers.registrations import Registration
 
 NEWEST_KEY: Final = "newest"
 """The key, in an owner's topic, of the highest repository ID so far. A higher ID means a new repository."""

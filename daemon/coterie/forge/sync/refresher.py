@@ -8,9 +8,9 @@ import structlog
 import trio
 
 from coterie.cluster.workflow_modes import read_modes
+from coterie.forge.events.pushes import BRANCH
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.names import build_name_prefix
-from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
 from coterie.node.transfer.blob_fetcher import BlobFetcher
@@ -18,10 +18,10 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.transitions import derive_chain_id
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.scheduling.workflow_starter import SCHEDULE
-from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.scheduling.triggers.registrations import Registration
+from coterie_protocols.scheduling.triggers.workflow_starter import SCHEDULE
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 
 REFRESH_S_MAX: Final = 20.0
 """How long a triggered run waits for the newest commit. A scheduled one then starts with the last known commit."""

@@ -14,14 +14,14 @@ from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
-from coterie.forge.app_key import AppKey
-from coterie.forge.clients import ForgeClients
+from coterie.forge.client.clients import ForgeClients
+from coterie.forge.credentials.app_key import AppKey
+from coterie.forge.events.pushers import read_webhook_pushers
 from coterie.forge.hosts import parse_owner
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.repositories.dispatch import Dispatcher
 from coterie.forge.repositories.pollers import Poller
-from coterie.forge.repositories.pushers import read_webhook_pushers
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription

@@ -12,7 +12,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.workers import Tags, is_singleton_task
+from coterie_protocols.scheduling.claims.workers import Tags, is_singleton_task
 from coterie_protocols.stimuli import Stimulus, TaskResult, WorkerLeft, WorkerWaiting
 
 WORKERS_MAX: Final = 100

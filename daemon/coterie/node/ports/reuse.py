@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from coterie_protocols.scheduling.reuse import Demand, Verdict
+from coterie_protocols.scheduling.runs.reuse import Demand, Verdict
 
 Probe = Callable[[str], Awaitable[str]]
 """Returns the digest that the named input has for the job, or an empty string if that cannot be determined."""

@@ -8,7 +8,7 @@ import trio
 
 from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
-from coterie_protocols.scheduling.transfer_delays import TRANSFER_DELAY_S_MAX
+from coterie_protocols.scheduling.claims.transfer_delays import TRANSFER_DELAY_S_MAX
 from coterie_protocols.stimuli import TransferEstimated
 
 POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 0.05, 1.0

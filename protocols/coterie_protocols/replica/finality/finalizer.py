@@ -18,8 +18,8 @@ from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.finality.voter_selection import VoterSelection
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.versions import MemberVersions
-from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
-from coterie_protocols.scheduling.run_decisions import find_sequence
+from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
+from coterie_protocols.scheduling.finality.run_decisions import find_sequence
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
 from coterie_protocols.sync.message_encoding import encode_message

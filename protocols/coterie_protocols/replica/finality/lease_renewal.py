@@ -14,7 +14,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.held_claims import HeldClaim
+from coterie_protocols.scheduling.claims.held_claims import HeldClaim
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest

@@ -46,9 +46,9 @@ from coterie_protocols.replica.finality.rounds import Rounds
 from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.finality.voter_selection import VoterSelection
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.proposals import Proposals
-from coterie_protocols.scheduling.quorum import Election
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.finality.proposals import Proposals
+from coterie_protocols.scheduling.finality.quorum import Election
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 
 ROUNDS_MAX: Final = 32

@@ -15,7 +15,7 @@ from coterie_protocols.names import MS_MAX
 from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.quorum import Election, Quorum
+from coterie_protocols.scheduling.finality.quorum import Election, Quorum
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.votes import Vote, VoteRequest
 

@@ -34,8 +34,8 @@ from coterie_protocols.effects import Send
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.proposals import is_recordable
-from coterie_protocols.scheduling.quorum import Quorum
+from coterie_protocols.scheduling.finality.proposals import is_recordable
+from coterie_protocols.scheduling.finality.quorum import Quorum
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Events
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteRequest

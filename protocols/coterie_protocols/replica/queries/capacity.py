@@ -9,11 +9,11 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy, TaskFacts
 from coterie_protocols.resources import MachineStatus, Resources
 from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
-from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.claims.open_tasks import TaskKey
+from coterie_protocols.scheduling.claims.workers import Tags
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
-from coterie_protocols.scheduling.task import ClaimRecord
-from coterie_protocols.scheduling.workers import Tags
+from coterie_protocols.scheduling.tasks.task import ClaimRecord
 from coterie_protocols.sync.messages import MemberUsage
 
 

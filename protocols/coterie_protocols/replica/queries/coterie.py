@@ -10,12 +10,12 @@ from coterie_protocols.effects import Aliases
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.entries import Member
-from coterie_protocols.replica.group_keys import GroupKeys
-from coterie_protocols.replica.issuer_key import IssuerKey
+from coterie_protocols.replica.members.group_keys import GroupKeys
+from coterie_protocols.replica.members.issuer_key import IssuerKey
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.scheduling.notes import NoteValue
-from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.triggers.registrations import Registration
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,10 @@ from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.consensus.sequence import Epoch
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.finality.finalizer import Finalizer
-from coterie_protocols.scheduling.confirmations import WAIT_REASON
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
-from coterie_protocols.scheduling.task import ClaimRecord
+from coterie_protocols.scheduling.tasks.task import ClaimRecord
 
 Finality = Literal["unsupported", "pending", "provisional", "final"]
 """`unsupported`: the run follows the older rules, and never becomes final. `pending`: the run has not ended."""

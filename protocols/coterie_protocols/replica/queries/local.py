@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
-from coterie_protocols.scheduling.confirmations import WAIT_REASON
-from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.permissions import may_change
+from coterie_protocols.replica.members.duplicate_identity import DuplicateIdentityDetector
+from coterie_protocols.scheduling.authority.permissions import may_change
+from coterie_protocols.scheduling.claims.open_tasks import TaskKey
+from coterie_protocols.scheduling.claims.workers import Tags
+from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.workers import Tags
 from coterie_protocols.stimuli import Instant
 
 

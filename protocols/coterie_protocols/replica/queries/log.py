@@ -7,7 +7,7 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Frontier
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.pruning import Pruner, PruningBlocker
+from coterie_protocols.replica.history.pruning import Pruner, PruningBlocker
 from coterie_protocols.scheduling.state import State
 
 

@@ -10,11 +10,11 @@ from coterie_protocols.membership.authority import FormerMember
 from coterie_protocols.membership.entries import Member
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Liveness, Presence
-from coterie_protocols.replica.credentials import Credentials
+from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.versions import MemberVersions
+from coterie_protocols.scheduling.authority.vouching import may_vouch
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.vouching import may_vouch
 
 
 @dataclass(frozen=True, slots=True)

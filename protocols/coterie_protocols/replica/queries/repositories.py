@@ -13,7 +13,7 @@ from coterie_protocols.scheduling.repositories import (
     build_topic,
     parse_repository_untrusted,
 )
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
 
 

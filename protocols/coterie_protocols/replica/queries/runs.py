@@ -13,19 +13,26 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.results import NeedResult, get_conclusion
-from coterie_protocols.scheduling import requesters, reruns
-from coterie_protocols.scheduling.approval import Gate, get_approval, get_approver, get_gate, get_pending_approvals
-from coterie_protocols.scheduling.attempts import describe_attempt
-from coterie_protocols.scheduling.proposals import iterate_newer_grants
-from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.run_access import may_read_run
-from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs, list_attempts
-from coterie_protocols.scheduling.run_summary import Conclusion
+from coterie_protocols.scheduling.authority import requesters
+from coterie_protocols.scheduling.authority.approval import (
+    Gate,
+    get_approval,
+    get_approver,
+    get_gate,
+    get_pending_approvals,
+)
+from coterie_protocols.scheduling.authority.vouching import get_vouched_person
+from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.finality.proposals import iterate_newer_grants
+from coterie_protocols.scheduling.runs import reruns
+from coterie_protocols.scheduling.runs.run import Run, RunStatus
+from coterie_protocols.scheduling.runs.run_access import may_read_run
+from coterie_protocols.scheduling.runs.run_numbers import compute_next_number, find_runs, list_attempts
+from coterie_protocols.scheduling.runs.run_summary import Conclusion
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
-from coterie_protocols.scheduling.vouching import get_vouched_person
-from coterie_protocols.scheduling.workers import is_for_workers
-from coterie_protocols.scheduling.workflow_starter import format_activity_key, parse_activity_key
+from coterie_protocols.scheduling.tasks.attempts import describe_attempt
+from coterie_protocols.scheduling.tasks.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
+from coterie_protocols.scheduling.triggers.workflow_starter import format_activity_key, parse_activity_key
 
 
 @dataclass(frozen=True, slots=True)

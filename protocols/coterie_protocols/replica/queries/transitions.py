@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import SYNCED_KEY, Transition, derive_chain_id
 from coterie_protocols.replica.versions import MemberVersions
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 

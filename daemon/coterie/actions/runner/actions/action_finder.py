@@ -34,15 +34,18 @@ from coterie.system.input_files import read_workflow_in_tree
 from coterie.system.symlinks import path_exists
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, find_action_violation
-from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, read_action_untrusted
-from coterie_protocols.workflow.action_lock import (
+from coterie_protocols.workflow.diagnostics import UnplannableWorkflow
+from coterie_protocols.workflow.model import Step
+from coterie_protocols.workflow.planning.calls import CalledWorkflowCollector
+from coterie_protocols.workflow.syntax.action_file import ActionFile, Composite, Docker, read_action_untrusted
+from coterie_protocols.workflow.syntax.action_lock import (
     LOCK_FILE,
     REGENERATE_HINT,
     ActionLock,
     UnknownLockVersion,
     read_action_lock_untrusted,
 )
-from coterie_protocols.workflow.action_reference import (
+from coterie_protocols.workflow.syntax.action_reference import (
     ActionReference,
     ImageAction,
     LocalAction,
@@ -51,10 +54,7 @@ from coterie_protocols.workflow.action_reference import (
     iter_action_names,
     read_reference,
 )
-from coterie_protocols.workflow.calls import CalledWorkflowCollector
-from coterie_protocols.workflow.diagnostics import UnplannableWorkflow
-from coterie_protocols.workflow.model import Step
-from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
+from coterie_protocols.workflow.syntax.yaml_text import FILE_BYTES_MAX
 
 DEPTH_MAX: Final = 9
 NESTED_STEPS_MAX: Final = 10_000

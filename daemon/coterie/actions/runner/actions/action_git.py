@@ -16,7 +16,7 @@ from coterie.actions.source.git.git_command import GitFailed, git
 from coterie.actions.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.formats.ref_names import BRANCH_PREFIX, TAG_PREFIX, expand_ref
-from coterie_protocols.workflow.action_reference import RepositoryAction
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction
 
 QUERY_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0

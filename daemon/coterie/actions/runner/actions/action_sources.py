@@ -44,9 +44,9 @@ from coterie.formats.hosts import is_loopback_host
 from coterie.formats.secret_url import redact_user_info
 from coterie.system.symlinks import path_exists
 from coterie_protocols.formats.commit_ids import is_commit_id
-from coterie_protocols.workflow.action_reference import RepositoryAction
+from coterie_protocols.workflow.planning.static_contexts import SERVER_URL
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import SERVER_URL
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction
 
 PUBLIC_HOSTS: Final = ("code.forgejo.org", "data.forgejo.org", "codeberg.org", "gitea.com")
 """The hosts that untrusted jobs may name in `uses`. Any other could be on this machine's own network."""

@@ -22,10 +22,10 @@ from coterie.actions.runner.steps.step_use import (
     StepScope,
     StepStopped,
 )
-from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, JavaScript
-from coterie_protocols.workflow.action_reference import ImageAction, LocalAction, RepositoryAction
 from coterie_protocols.workflow.expressions import interpolate
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.syntax.action_file import ActionFile, Composite, Docker, JavaScript
+from coterie_protocols.workflow.syntax.action_reference import ImageAction, LocalAction, RepositoryAction
 
 RunStep = Callable[[JobRuntimeState, StepScope, StepInstance, Stage], Awaitable[None]]
 

@@ -32,9 +32,9 @@ from coterie.actions.sandbox.isolation.job_processes import Exit, JobCommand
 from coterie.actions.sandbox.output_reader import OutputListener
 from coterie.actions.sandbox.untrusted_files import read_guarded
 from coterie_protocols.names import IMAGE_PREFIX
-from coterie_protocols.workflow.action_file import Docker, JavaScript
 from coterie_protocols.workflow.expressions import evaluate_templates, interpolate
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.syntax.action_file import Docker, JavaScript
 
 _ICU_DATA_VARIABLE: Final = "NODE_ICU_DATA"
 """Removed from the environment: the ICU data of another Node.js version would prevent startup."""

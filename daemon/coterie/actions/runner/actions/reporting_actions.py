@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from coterie_protocols.policy import matches_pattern
-from coterie_protocols.workflow.action_reference import RepositoryAction
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction
 
 _HARDEN_RUNNER: Final = "step-security/harden-runner"
 REPORTING_ACTIONS: Final = (

@@ -31,9 +31,9 @@ from coterie.actions.source.git.git_view import git_view
 from coterie.actions.source.history import append_history, find_ref
 from coterie.actions.source.requirements import may_deepen
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.static_contexts import get_host_urls
+from coterie_protocols.workflow.planning.static_contexts import get_host_urls
 
 
 async def _check_out(call: ActionCall) -> None:

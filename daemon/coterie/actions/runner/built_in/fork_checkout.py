@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from coterie.actions.runner.built_in.action import ActionFailed
 from coterie_protocols.formats.commit_ids import is_commit_id
-from coterie_protocols.scheduling.trust import DEPENDABOT_LOGIN, is_dependabot_branch
+from coterie_protocols.scheduling.authority.trust import DEPENDABOT_LOGIN, is_dependabot_branch
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.model import Json
-from coterie_protocols.workflow.trigger_filters import get_string_at
 
 _PULL_REF: Final = re.compile(r"(refs/)?(remotes/)?pull/(?P<number>\d+)/(?P<kind>head|merge)", re.IGNORECASE)
 _COMMIT_CHARS_MIN: Final = 7

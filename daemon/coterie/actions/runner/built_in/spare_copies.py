@@ -7,7 +7,7 @@ from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.built_in.helper_process import generate_file_name, run_helper
 from coterie.actions.runner.spares import Recipe, SpareKey
 from coterie_protocols.clock.job_files import Cache
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json
 
 

@@ -13,7 +13,7 @@ from coterie.actions.runner.built_in.helper_process import run_helper
 from coterie.system.locations import get_home_dir
 from coterie.system.machine import get_architecture
 from coterie_protocols.clock.job_files import Cache
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json
 
 NO_TOKEN_NEEDED: Final = "downloads need no token"

@@ -7,12 +7,12 @@ from typing import Final
 from coterie.actions.runner.steps.step_context import format_raw_title
 from coterie.actions.runner.steps.step_use import StepInstance
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow import yaml_nodes
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import Step
-from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.secret_usage import find_job_secrets
-from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
+from coterie_protocols.workflow.secrets.secret_usage import find_job_secrets
+from coterie_protocols.workflow.syntax import yaml_nodes
+from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.syntax.yaml_reader import read_yaml_untrusted
 
 _NEW_RUN: Final = "needs a new run"
 

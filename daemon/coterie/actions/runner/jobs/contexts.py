@@ -16,11 +16,11 @@ from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.machine import get_architecture
 from coterie_protocols.names import Cid, PeerId, RunId, Status
 from coterie_protocols.results import NeedResult
-from coterie_protocols.scheduling.run_numbers import to_numeric_id
-from coterie_protocols.workflow.calls import find_remote_call, format_workflow_ref
+from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
-from coterie_protocols.workflow.static_contexts import build_strategy_context, get_host_urls
+from coterie_protocols.workflow.planning.calls import find_remote_call, format_workflow_ref
+from coterie_protocols.workflow.planning.static_contexts import build_strategy_context, get_host_urls
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME, list_token_names
 
 if TYPE_CHECKING:  # standalone runs do not need this import
     from coterie_protocols.effects import StartTask

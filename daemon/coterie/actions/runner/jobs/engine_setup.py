@@ -27,8 +27,8 @@ from coterie.actions.sandbox.isolation.job_processes import JobProcesses
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
-from coterie_protocols.workflow.job_access import CacheAccess
-from coterie_protocols.workflow.job_authority import JobAuthority
+from coterie_protocols.workflow.authority.job_access import CacheAccess
+from coterie_protocols.workflow.authority.job_authority import JobAuthority
 from coterie_protocols.workflow.model import PlannedJob
 
 

@@ -21,7 +21,7 @@ from coterie.actions.runner.steps.step_run import evaluate_boolean, evaluate_tim
 from coterie.actions.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
 from coterie_protocols.errors import UserError
 from coterie_protocols.results import format_timeout
-from coterie_protocols.scheduling.step_records import is_web_url
+from coterie_protocols.scheduling.tasks.step_records import is_web_url
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Defaults, PlannedJob, Step
 

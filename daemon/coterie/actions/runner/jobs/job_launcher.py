@@ -43,10 +43,10 @@ from coterie.actions.sandbox.workspace import link_repository_name
 from coterie.system.disk import compute_default_job_disk
 from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.results import format_timeout
-from coterie_protocols.workflow.calls import find_remote_call
-from coterie_protocols.workflow.job_authority import get_planned_authority
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.token_permissions import may_request_identity, names_identity
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.token_permissions import may_request_identity, names_identity
+from coterie_protocols.workflow.planning.calls import find_remote_call
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 if TYPE_CHECKING:
     from coterie.actions.runner.service import ToolkitService

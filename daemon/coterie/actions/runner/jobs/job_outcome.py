@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from coterie_protocols.names import Status
-from coterie_protocols.scheduling.step_records import JobTests
+from coterie_protocols.scheduling.tasks.step_records import JobTests
 
 
 @dataclass(slots=True)

@@ -40,9 +40,9 @@ from coterie.node.ports.tasks import ArtifactStore
 from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
+from coterie_protocols.workflow.authority.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.expressions import ExpressionError, Function
 from coterie_protocols.workflow.expressions.evaluator import ObservedFunctions
-from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob
 
 if TYPE_CHECKING:

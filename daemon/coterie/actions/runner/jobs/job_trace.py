@@ -15,9 +15,9 @@ import trio
 from coterie.actions.sandbox.untrusted_files import is_free_of_symlinks, read_guarded
 from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.workflow.context_paths import find_expression_paths, find_program_paths, find_script_paths
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.expressions import Expression
 from coterie_protocols.workflow.model import Json, Submission
-from coterie_protocols.workflow.trigger_filters import get_string_at
 
 if TYPE_CHECKING:
     from coterie.system.file_watch import FileWatch

@@ -21,7 +21,7 @@ from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.network.network_config import NetworkPlan
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.policy import DeniedByPolicy, describe_sandbox_gap
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Submission
 
 

@@ -13,7 +13,7 @@ import coterie_protocols
 from coterie.actions.runner.jobs.contexts import JobConfig
 from coterie.node.ports.job_api import JobApi, JobIdentity
 from coterie.system.locations import JOB_SOCKET_VARIABLE, JOB_TOKEN_VARIABLE
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob
 
 _PACKAGE_DIRS: Final = [str(Path(__file__).parents[4]), str(Path(coterie_protocols.__path__[0]).parent)]

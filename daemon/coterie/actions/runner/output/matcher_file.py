@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from coterie.actions.sandbox.untrusted_files import FILE_SYSTEM_ROOT, read_guarded
-from coterie_protocols.scheduling.step_records import LEVELS
+from coterie_protocols.scheduling.tasks.step_records import LEVELS
 
 if TYPE_CHECKING:
     import regex

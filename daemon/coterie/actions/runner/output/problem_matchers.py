@@ -13,7 +13,7 @@ from typing import Final
 from coterie.actions.runner.output.matcher_file import BadMatcher, MatcherFile
 from coterie.actions.runner.output.step_records import parse_position
 from coterie.system.symlinks import find_regular_file, path_exists
-from coterie_protocols.scheduling.step_records import LEVELS, Annotation
+from coterie_protocols.scheduling.tasks.step_records import LEVELS, Annotation
 
 MATCHERS_MAX: Final = 100
 MATCH_S_MAX: Final = 0.1

@@ -3,7 +3,7 @@
 from collections import deque
 from dataclasses import dataclass, field
 
-from coterie_protocols.scheduling.step_records import LINE_RANGES_MAX, LineRange
+from coterie_protocols.scheduling.tasks.step_records import LINE_RANGES_MAX, LineRange
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from coterie.formats.failure_summary import OutputTail
 from coterie_protocols.names import Status
-from coterie_protocols.scheduling.step_records import (
+from coterie_protocols.scheduling.tasks.step_records import (
     LEVELS,
     LOCATION_CHARS_MAX,
     MESSAGE_CHARS_MAX,

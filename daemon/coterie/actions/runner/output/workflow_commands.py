@@ -20,7 +20,7 @@ from coterie.actions.runner.steps.step_use import StepEffects
 from coterie.actions.sandbox.output_reader import OutputListener
 from coterie.actions.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie.system.symlinks import resolve_links
-from coterie_protocols.scheduling.step_records import Level
+from coterie_protocols.scheduling.tasks.step_records import Level
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ import trio
 from coterie.actions.runner.output.masks import Masker
 from coterie.formats.failure_summary import summarize_failure
 from coterie.formats.lines import strip_control_characters
-from coterie_protocols.scheduling.step_records import (
+from coterie_protocols.scheduling.tasks.step_records import (
     FAILED_TESTS_MAX,
     MESSAGE_CHARS_MAX,
     TEST_TEXT_CHARS_MAX,

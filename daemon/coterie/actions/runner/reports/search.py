@@ -21,7 +21,7 @@ from coterie.actions.runner.output.masks import Masker
 from coterie.actions.sandbox.untrusted_files import open_guarded, read_guarded
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.symlinks import is_inside
-from coterie_protocols.scheduling.step_records import JobTests
+from coterie_protocols.scheduling.tasks.step_records import JobTests
 
 ENTRIES_MAX: Final = 300_000
 """The number of directory entries that are searched, nearest to the top first."""

@@ -21,13 +21,13 @@ from coterie.actions.runner.runs.workflow_instance import WorkflowInstance
 from coterie.actions.sandbox.workspace import Workspace
 from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.scheduling.reuse import Demand, digest_cache, digest_input
+from coterie_protocols.scheduling.runs.reuse import Demand, digest_cache, digest_input
 from coterie_protocols.sync.messages import REUSE_VERSION
+from coterie_protocols.workflow.authority.privileged_jobs import list_dependent_jobs, list_privileged_jobs
+from coterie_protocols.workflow.authority.token_permissions import Permissions
 from coterie_protocols.workflow.model import Json, PlannedJob
-from coterie_protocols.workflow.privileged_jobs import list_dependent_jobs, list_privileged_jobs
-from coterie_protocols.workflow.secret_usage import ALL
-from coterie_protocols.workflow.secret_validation import list_token_names
-from coterie_protocols.workflow.token_permissions import Permissions
+from coterie_protocols.workflow.secrets.secret_usage import ALL
+from coterie_protocols.workflow.secrets.secret_validation import list_token_names
 
 _SCHEDULING_FIELDS: Final = ("name", "if_", "concurrency", "needs", "stage")
 """The fields of a job that its steps cannot see. They often contain the ref."""

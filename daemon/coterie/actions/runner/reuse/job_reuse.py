@@ -26,8 +26,8 @@ from coterie_protocols.clock.reuse import ITEMS_MAX, TEXT_CHARS_MAX, ReuseRecord
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.names import RUN_CHARS_SHOWN
 from coterie_protocols.results import is_failed_job
-from coterie_protocols.scheduling.reruns import to_task_result
-from coterie_protocols.scheduling.reuse import (
+from coterie_protocols.scheduling.runs.reruns import to_task_result
+from coterie_protocols.scheduling.runs.reuse import (
     CONTEXT_PREFIX,
     FAILED,
     Candidate,
@@ -38,9 +38,9 @@ from coterie_protocols.scheduling.reuse import (
     would_taint,
 )
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.authority.token_permissions import get_default_permissions
 from coterie_protocols.workflow.context_paths import resolve_path
 from coterie_protocols.workflow.model import Json
-from coterie_protocols.workflow.token_permissions import get_default_permissions
 
 _CANCELLED: Final = Verdict(note="it was cancelled")
 _NEWLY_PRIVILEGED: Final = (

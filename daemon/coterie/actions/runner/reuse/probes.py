@@ -30,10 +30,10 @@ from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.locations import get_home_dir
 from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.policy import find_action_violation
-from coterie_protocols.scheduling.reuse import CONTEXT_PREFIX, Demand, digest_input
-from coterie_protocols.workflow.action_reference import RepositoryAction, iter_action_names, read_reference
+from coterie_protocols.scheduling.runs.reuse import CONTEXT_PREFIX, Demand, digest_input
 from coterie_protocols.workflow.context_paths import resolve_path
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, iter_action_names, read_reference
 
 _TOOLS: Final = ("go", "java", "node", "python", "uv")
 _TOOL_REQUEST: Final = TypeAdapter(tuple[str, str, dict[str, str]])

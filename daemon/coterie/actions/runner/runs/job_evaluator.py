@@ -20,14 +20,14 @@ from coterie.actions.runner.steps.conditions import build_needs_functions, decid
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR, Status, qualify_name
 from coterie_protocols.results import NO_MACHINE, WITHHELD, format_unmet_need
-from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
-from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
+from coterie_protocols.workflow.authority.job_authority import SHADOW_CONDITION, SHADOW_REASON
 from coterie_protocols.workflow.expressions import ExpressionError, interpolate
-from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON
 from coterie_protocols.workflow.model import Json, PlannedJob
-from coterie_protocols.workflow.run_options import lacks_platform, matches_matrix
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.static_contexts import build_strategy_context
+from coterie_protocols.workflow.planning.cleanup_jobs import may_run_after_cancellation
+from coterie_protocols.workflow.planning.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
+from coterie_protocols.workflow.planning.run_options import lacks_platform, matches_matrix
+from coterie_protocols.workflow.planning.static_contexts import build_strategy_context
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 
 class JobEvaluator:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from coterie.actions.runner.runs.workflow_instance import MatrixJob
-from coterie_protocols.scheduling.group_rules import Wait, find_yielding_wait
+from coterie_protocols.scheduling.concurrency.group_rules import Wait, find_yielding_wait
 from coterie_protocols.workflow.model import Concurrency
 
 

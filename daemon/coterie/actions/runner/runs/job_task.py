@@ -16,18 +16,18 @@ from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import qualify_name
-from coterie_protocols.workflow.call_tasks import add_locks, format_opening_name, qualify_tasks
-from coterie_protocols.workflow.calls import get_declared_outputs
-from coterie_protocols.workflow.environments import build_gates, mark_called_tasks
+from coterie_protocols.workflow.authority.environments import build_gates, mark_called_tasks
 from coterie_protocols.workflow.model import PlannedJob
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.task_specs import (
+from coterie_protocols.workflow.planning.call_tasks import add_locks, format_opening_name, qualify_tasks
+from coterie_protocols.workflow.planning.calls import get_declared_outputs
+from coterie_protocols.workflow.planning.task_specs import (
     GATE_SUFFIX,
     build_group,
     build_job_tasks,
     build_matrix_tasks,
     format_placeholder_id,
 )
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 Expansion = tuple[TaskSpec, ...]
 

@@ -6,7 +6,7 @@ from typing import Self
 
 from coterie_protocols.resources import Resources, parse_request
 from coterie_protocols.workflow.model import PlannedJob, Submission
-from coterie_protocols.workflow.run_options import will_run
+from coterie_protocols.workflow.planning.run_options import will_run
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,7 +47,7 @@ from coterie.actions.runner.runs.workflow_instance import MatrixJob, MatrixJobs,
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
 from coterie_protocols.results import combine_statuses, find_omission, format_fail_fast, is_all_omitted
-from coterie_protocols.scheduling.group_rules import explain_cycle, explain_preemption
+from coterie_protocols.scheduling.concurrency.group_rules import explain_cycle, explain_preemption
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, PlannedJob
 
 NOT_SELECTED: Final = "no matrix combination was selected"

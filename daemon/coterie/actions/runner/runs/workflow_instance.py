@@ -10,16 +10,16 @@ from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.output.masks import Masker
 from coterie_protocols.names import CALL_SEPARATOR, Status
 from coterie_protocols.results import NO_MACHINE, WITHHELD, NeedResult, merge_matrix_results
-from coterie_protocols.scheduling.group_rules import explain_own_deadlock
-from coterie_protocols.workflow.job_access import (
+from coterie_protocols.scheduling.concurrency.group_rules import explain_own_deadlock
+from coterie_protocols.workflow.authority.job_access import (
     CacheAccess,
     declares_environment,
     read_cache_access,
 )
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
+from coterie_protocols.workflow.authority.token_permissions import DEFAULT_PERMISSIONS, Permissions, resolve_permissions
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
-from coterie_protocols.workflow.secret_usage import ScopedValues, resolve_for_environment
-from coterie_protocols.workflow.token_permissions import DEFAULT_PERMISSIONS, Permissions, resolve_permissions
+from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, resolve_for_environment
 
 Order = tuple[int, ...]
 """A job's sort key within its run. Jobs start in file order, including the jobs of called workflows."""

@@ -21,7 +21,7 @@ from coterie.actions.runner.runs.workflow_instance import MatrixJob, WorkflowIns
 from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.workflow.model import PlannedJob
-from coterie_protocols.workflow.run_options import add_environment
+from coterie_protocols.workflow.planning.run_options import add_environment
 
 if TYPE_CHECKING:
     from coterie.actions.runner.reuse.job_reuse import JobReuse
@@ -139,7 +139,7 @@ class WorkflowRun(JobEvaluator):
         """Return why this run may not use the job's environment, or "" if it may."""
         if not job.workflow.submission.environments:
             return ""
-        from coterie_protocols.workflow.environments import get_denial_reason
+        from coterie_protocols.workflow.authority.environments import get_denial_reason
 
         return get_denial_reason(job.workflow.submission, job.planned, self._request.task.approved)
 

@@ -39,9 +39,9 @@ from coterie.node.ports.relay import (
     JobToken,
 )
 from coterie_protocols.workflow.model import PlannedJob
-from coterie_protocols.workflow.secret_usage import may_read_token
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.static_contexts import get_host_urls
+from coterie_protocols.workflow.planning.static_contexts import get_host_urls
+from coterie_protocols.workflow.secrets.secret_usage import may_read_token
+from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 if TYPE_CHECKING:
     from coterie.actions.runner.containers.job_containers import JobContainers

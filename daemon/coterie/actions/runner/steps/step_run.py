@@ -28,9 +28,9 @@ from coterie.actions.runner.steps.step_use import (
 )
 from coterie.formats.failure_summary import summarize_failure
 from coterie_protocols.names import Status
-from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Expr, Json
+from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
 
 MINUTES_MAX: Final = 7 * 24 * 60.0
 

@@ -8,9 +8,9 @@ from typing import Literal
 from coterie.actions.runner.built_in.action import BuiltInAction
 from coterie.actions.runner.steps.conditions import Progress
 from coterie_protocols.names import Status
-from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker
-from coterie_protocols.workflow.action_reference import ActionReference
 from coterie_protocols.workflow.model import Defaults, Json, Step
+from coterie_protocols.workflow.syntax.action_file import ActionFile, Composite, Docker
+from coterie_protocols.workflow.syntax.action_reference import ActionReference
 
 
 @dataclass(frozen=True, slots=True)

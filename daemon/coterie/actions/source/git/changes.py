@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.actions.source.git.git_command import GitFailed, query_git, run_git
+from coterie_protocols.workflow.events.trigger_filters import DEFAULT_TYPES, get_string_at
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import merge_git_metadata
-from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, get_string_at
 
 DIFF_S_MAX: Final = 10.0
 COMMITS_MAX: Final = 1000

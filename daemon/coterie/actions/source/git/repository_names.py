@@ -10,7 +10,7 @@ from urllib.parse import unquote, urlsplit
 
 from coterie.actions.source.git.git_command import query_git
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secret_validation import BadValue
+from coterie_protocols.workflow.secrets.secret_validation import BadValue
 
 NAME_CHARS_MAX: Final = 4096
 _DIRECTORY_HASH_CHARS: Final = 16

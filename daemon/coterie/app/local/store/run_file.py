@@ -25,7 +25,7 @@ from coterie.system.disk import append_lines, require_known_format, translate_di
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.results import get_conclusion
-from coterie_protocols.scheduling.step_records import Annotation, FailedTest, JobTests, LineRange
+from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest, JobTests, LineRange
 
 SCHEMA: Final = "coterie.local-run/1"
 _STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")

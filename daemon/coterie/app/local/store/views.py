@@ -24,7 +24,7 @@ from coterie_protocols.results import get_conclusion, is_failed_job, select_culp
 if TYPE_CHECKING:
     from coterie.actions.runner.output.step_records import StepResult
     from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
-    from coterie_protocols.scheduling.run import RunStatus
+    from coterie_protocols.scheduling.runs.run import RunStatus
 
     class LocalSource(TypedDict):
         """The work tree of a local run, and its commit. Each value is empty if it is unknown."""

@@ -8,11 +8,11 @@ from coterie.cluster.overview.run_index import IndexEntry
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import Status
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
-from coterie_protocols.scheduling.task import DoneRecord
-from coterie_protocols.scheduling.trust import get_declared_origin
+from coterie_protocols.scheduling.authority.trust import get_declared_origin
+from coterie_protocols.scheduling.claims.open_tasks import TaskKey
+from coterie_protocols.scheduling.finality.run_decisions import NOT_RETRIED
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.tasks.task import DoneRecord
 
 _SEVERITIES: Final[tuple[Status, ...]] = ("skipped", "success", "cancelled", "failure")
 

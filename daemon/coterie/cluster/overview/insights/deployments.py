@@ -23,7 +23,7 @@ from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import CommitView
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.scheduling.approval import is_fork_request
+from coterie_protocols.scheduling.authority.approval import is_fork_request
 
 ENVIRONMENTS_SHOWN: Final = 20
 HISTORY_SHOWN: Final = 10

@@ -10,8 +10,8 @@ from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.insights.views import HistoriesView, HistoryView, Outcome, PastOutcomeView
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.scheduling.step_records import JobTests, compute_test_id
-from coterie_protocols.scheduling.trust import get_declared_origin
+from coterie_protocols.scheduling.authority.trust import get_declared_origin
+from coterie_protocols.scheduling.tasks.step_records import JobTests, compute_test_id
 
 RUNS_COMPARED_MAX: Final = 30
 TESTS_SHOWN: Final = 200

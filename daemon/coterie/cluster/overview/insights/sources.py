@@ -9,8 +9,8 @@ from coterie.cluster.overview.run_index import IndexEntry, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.runs.steps import fetch_records
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.step_records import JobSteps
-from coterie_protocols.scheduling.task import DoneRecord
+from coterie_protocols.scheduling.tasks.step_records import JobSteps
+from coterie_protocols.scheduling.tasks.task import DoneRecord
 
 WAIT_S: Final = 1.5
 """The timeout for step records from other machines. A query then answers without them."""

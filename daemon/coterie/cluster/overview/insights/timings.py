@@ -12,8 +12,8 @@ from coterie.cluster.overview.insights.views import SampleView, TimingsView, Tre
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.runs.job_names import name_tasks
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.approval import get_gate, is_fork_request
-from coterie_protocols.scheduling.task_inputs import iterate_with_placeholders
+from coterie_protocols.scheduling.authority.approval import get_gate, is_fork_request
+from coterie_protocols.scheduling.tasks.task_inputs import iterate_with_placeholders
 
 SAMPLES_MAX: Final = 20
 WORKFLOWS_MAX: Final = 20

@@ -13,7 +13,7 @@ import trio
 
 from coterie.features.monitoring.notifications.notification import Notification
 from coterie.features.monitoring.notifications.targets import NotificationTarget
-from coterie.forge.api import http_client
+from coterie.forge.client.api import http_client
 from coterie.forge.sync.webhook import compute_signature
 from coterie.formats.secret_url import redact_url_parts
 from coterie_protocols.backoff import compute_backoff

@@ -11,14 +11,14 @@ import structlog
 from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.features.monitoring.notifications.notification import ChangeSummary, format_error, format_tests
 from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
 from coterie.forge.reporting.reports import RESERVED_WRITES
-from coterie.forge.responses import ApiError, is_denied
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 CommentMode = Literal["auto", "always", "never"]
 """`auto` comments only on private repositories, and only if no machine serves run links."""

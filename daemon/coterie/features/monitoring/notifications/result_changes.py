@@ -16,10 +16,10 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.notes import NoteValue
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import RunOrigin
-from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_records import RunOrigin
 
 DAY_MS: Final = 24 * 3600 * 1000
 KEY_CHARS: Final = 32

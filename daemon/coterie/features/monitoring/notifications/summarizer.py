@@ -26,7 +26,7 @@ from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.workflow.task_specs import strip_placeholder
+from coterie_protocols.workflow.planning.task_specs import strip_placeholder
 
 LINES_MAX: Final = 8
 TESTS_MAX: Final = 5

@@ -12,8 +12,8 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workflow_starter import SCHEDULE
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.workflow_starter import SCHEDULE
 
 EVENT_AGE_MS_MAX: Final = 15 * 60 * 1000
 """The maximum age of an event that is pinged. Older events come from synchronized history and are not heartbeats."""

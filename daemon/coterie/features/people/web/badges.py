@@ -9,7 +9,7 @@ from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.overview.run_index import BRANCH_PREFIX, restrict_runs
 from coterie.cluster.triggers.views import RepositoryOperations
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 CACHE_S: Final = 30
 CACHED_MAX: Final = 256

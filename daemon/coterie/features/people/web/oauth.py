@@ -8,11 +8,11 @@ from typing import Final
 
 import httpx
 
-from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.client.api import GitHubApi, http_client
+from coterie.forge.client.responses import ForgeUnreachable
+from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host, detect_forge
 from coterie.forge.permissions import parse_person
-from coterie.forge.responses import ForgeUnreachable
-from coterie.forge.tokens import Token
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
 

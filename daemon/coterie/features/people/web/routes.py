@@ -34,9 +34,9 @@ from coterie.features.people.actions import PersonActions
 from coterie.features.people.web import link_views
 from coterie.features.people.web.forge_usage import ForgeUsage
 from coterie.features.people.web.viewers import Viewer
+from coterie.forge.client.responses import is_temporary
+from coterie.forge.client.transport import limit_attempts
 from coterie.forge.repositories.names import build_name_prefix
-from coterie.forge.responses import is_temporary
-from coterie.forge.transport import limit_attempts
 from coterie.node.transfer.fetch_server import closing
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
@@ -44,8 +44,8 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.inputs import DISPATCH
-from coterie_protocols.workflow.trigger_filters import get_string_at
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
+from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 T = TypeVar("T")
 LINK_DOWNLOAD_BYTES_MAX: Final = 4 * 1024 * 1024

@@ -12,7 +12,7 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.runs.run import Run
 
 PERMISSION_S: Final = 120.0
 """How long a permission is cached."""

@@ -26,8 +26,8 @@ from coterie.features.relay.git.ref_names import find_own_branch
 from coterie.features.relay.grant import MERGE_DENIED, RelayError, build_permission_error
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import Upstream
-from coterie.forge.repositories.pull_request_events import parse_commit_id
-from coterie.forge.responses import ApiError
+from coterie.forge.client.responses import ApiError
+from coterie.forge.events.pull_request_events import parse_commit_id
 from coterie.formats.hosts import is_loopback_host
 from coterie.node.ports.relay import REDIRECT_HEADER
 

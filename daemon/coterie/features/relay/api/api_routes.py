@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from coterie_protocols.workflow.token_permissions import Permissions, has_permission
+from coterie_protocols.workflow.authority.token_permissions import Permissions, has_permission
 
 RouteKind = Literal[
     "plain",

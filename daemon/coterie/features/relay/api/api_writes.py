@@ -33,7 +33,7 @@ from coterie.features.relay.side_effects import (
     reject_retargeted_merge,
     wait_for_tag,
 )
-from coterie_protocols.workflow.trigger_filters import get_string_at
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
 
 Fields = Mapping[str, Any]
 

@@ -30,14 +30,14 @@ from coterie.cluster.repository_records import (
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.git.ref_names import BRANCH
 from coterie.features.relay.ref_rules import RefRules
-from coterie.forge.repositories.activities import (
+from coterie.forge.client.responses import ApiError, ApiResponse
+from coterie.forge.events.activities import (
     compute_fingerprints,
     describe_pull_request,
     describe_release,
     list_pull_request_activities,
 )
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests, list_releases
-from coterie.forge.responses import ApiError, ApiResponse
 from coterie_protocols.errors import UserError
 
 RECORD_S_MAX: Final = 30.0

@@ -22,7 +22,7 @@ from graphql import (
 )
 
 from coterie.features.relay.grant import RelayError, build_permission_error
-from coterie_protocols.workflow.token_permissions import Permissions, has_permission
+from coterie_protocols.workflow.authority.token_permissions import Permissions, has_permission
 
 RepositoryScope = Literal[
     "repository", "commits", "releases", "release", "reviews", "review", "items", "item", "pulls", "pull"

@@ -15,7 +15,7 @@ from coterie.features.relay.api.edit_recording import EditRecorder
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import read_json
-from coterie.forge.responses import ApiError
+from coterie.forge.client.responses import ApiError
 
 
 async def publish_with_new_tag(rules: RefRules, checked: Fields) -> Response:

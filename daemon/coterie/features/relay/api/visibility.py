@@ -13,7 +13,7 @@ from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import read_body
 from coterie.forge.public_fields import select_public_fields
-from coterie_protocols.workflow.token_permissions import has_permission
+from coterie_protocols.workflow.authority.token_permissions import has_permission
 
 _OWN_EVENTS: Final = frozenset(
     """

@@ -11,9 +11,9 @@ import trio
 
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.protection import fetch_optional
-from coterie.forge.api import GitHubApi
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.events.pull_request_events import is_merged
 from coterie.forge.repositories.forge_queries import fetch_pull_request
-from coterie.forge.repositories.pull_request_events import is_merged
 
 REPOSITORIES_MAX: Final = 100
 _REFERENCE: Final = regex.compile(

@@ -11,7 +11,7 @@ from coterie.cluster.repository_records import JOB_PUSHES, build_job_push_key, r
 from coterie.features.relay.git.git_protocol import UPDATES_MAX, RefUpdate
 from coterie.features.relay.git.ref_names import BRANCH, TAG
 from coterie.features.relay.loops import LoopGuard
-from coterie.forge.repositories.job_pushes import OUTCOME_S_MAX
+from coterie.forge.events.job_pushes import OUTCOME_S_MAX
 from coterie.node.interface import Node
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.notes import NoteValue

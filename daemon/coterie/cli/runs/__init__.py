@@ -1,0 +1,1 @@
+"""The subcommands of `coterie workflow` that inspect or change existing runs."""

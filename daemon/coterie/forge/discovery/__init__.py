@@ -1,0 +1,1 @@
+"""Lists an owner's repositories, and finds their tagged workflows."""

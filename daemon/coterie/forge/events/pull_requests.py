@@ -1,0 +1,211 @@
+"""Turns changes to pull requests into `pull_request` and `pull_request_target` runs.
+
+The cursor NEWEST_KEY is the highest number seen so far. Each open pull request has its state under `pull/NUMBER/`.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from math import inf
+from typing import Final
+
+from coterie.actions.source.git.changes import NULL_SHA
+from coterie.cluster.repository_records import OPENED_PULL
+from coterie.forge.client.api import GitHubApi
+from coterie.forge.events.activities import (
+    UNOPENED,
+    State,
+    compute_fingerprints,
+    describe_pull_request,
+    list_pull_request_activities,
+)
+from coterie.forge.events.events import RepositoryEvent
+from coterie.forge.events.fork_approvals import find_request, request_approval
+from coterie.forge.events.job_effects import is_closed_by_job, is_retargeted_by_job, is_reviewer_changed_by_job
+from coterie.forge.events.job_pushes import JobPushes
+from coterie.forge.events.merges import has_ancestor
+from coterie.forge.events.pull_request_events import PullRequestEvents, is_from_fork, is_merged, parse_commit_id
+from coterie.forge.events.pushers import FORGE_ACTIONS_USERS, PusherFinder
+from coterie.forge.events.pushes import BRANCH, Refs
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.cursors import PULL_PREFIX
+from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
+from coterie.forge.repositories.progress import Progress
+from coterie.forge.repositories.recorder import ChangeRecorder
+from coterie_protocols.results import PULL_REQUEST_CLOSED
+from coterie_protocols.workflow.events.trigger_filters import get_string_at
+
+NEWEST_KEY: Final = "pulls"
+_CLOSED_FORK: Final = "from a fork is closed; to run the workflows for `closed` on"
+_STATE_KEY: Final = re.compile(r"pull/(\d+)/(\w+)")
+
+
+@dataclass(slots=True)
+class PullRequestSync:
+    """The pull requests of one repository, during one sync. `refs` are its branches and tags."""
+
+    workflows: CommitWorkflows
+    api: GitHubApi
+    pushers: PusherFinder
+    refs: Refs
+    job_pushes: JobPushes
+    progress: Progress
+    recorder: ChangeRecorder
+    listed: dict[int, Document | None] = field(default_factory=dict[int, Document | None])
+    """The pull requests that `run` has read."""
+
+    async def run(self) -> None:
+        """Handle every change since the cursors. Pull requests that exist at the first sync trigger nothing yet."""
+        recorder, cursors = self.recorder, self.recorder.snapshot.values
+        name, states = self.workflows.repository.full_name, _parse_states(cursors)
+        failed_ms = inf if NEWEST_KEY in cursors else recorder.begin_first_read(NEWEST_KEY)
+        newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+        items = await list_pull_requests(
+            self.api, name, lambda item: newest is not None and int(item["number"]) > newest
+        )
+        if items is None and await self.workflows.subscription.offers_pull_requests():
+            recorder.note_missing_list("pull requests", has_refs=bool(self.refs))
+        if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
+            return
+        listed = self.listed = {int(item["number"]): item for item in items or ()}
+        for number in sorted(states.keys() - listed.keys()):
+            found = await fetch_pull_request(self.api, name, number)
+            if found is not None or recorder.confirm_absence(f"{PULL_PREFIX}{number}"):
+                listed[number] = found
+        changes = dict[str, State]()
+        # Gitea, for example, hides the list until it has processed a repository's first push.
+        missed = {number for number, item in listed.items() if item and _is_open_since(item, failed_ms)}
+        for number, pull_request in sorted(listed.items()):
+            subject = f"{PULL_PREFIX}{number}"
+            if (number in missed if newest is None else number > newest) and not recorder.is_known(subject):
+                states[number] = dict(UNOPENED)
+                await recorder.record(subject, _to_cursors(subject, UNOPENED))
+            with self.progress.isolate():
+                new = describe_pull_request(pull_request) if pull_request else {}
+                if new == states.get(number, {}):
+                    self.job_pushes.discard_edits(number)
+                elif recorder.may_record(subject, _to_cursors(subject, new)):
+                    changes[subject] = _to_cursors(subject, new)
+        for subject in recorder.prioritize(changes):
+            number = int(subject.removeprefix(PULL_PREFIX))
+            old, pull_request = states.get(number, {}), listed[number]
+            with self.progress.isolate():
+                is_old = newest is None and number not in missed
+                events = [] if is_old or pull_request is None else await self._handle(number, old, pull_request)
+                if events is not None:
+                    await recorder.record(subject, changes[subject], await self.workflows.build_runs(events))
+                    self.job_pushes.discard_edits(number)
+        await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
+
+    async def _handle(self, number: int, old: State, pull_request: Document) -> list[RepositoryEvent] | None:
+        """Return the events of a pull request's activities, or None if they have to wait."""
+        activities = list_pull_request_activities(old, pull_request)
+        is_fork, head = is_from_fork(pull_request), parse_commit_id(pull_request["head"]["sha"])
+        branch = BRANCH + str(pull_request["head"]["ref"])
+        is_pushed = not is_fork and activities and activities[0].action == "synchronize"
+        if is_pushed and self.job_pushes.rewind(branch, old["head"], head, include_handled=True) == old["head"]:
+            activities.pop(0)
+        if not is_fork and activities and activities[0].action == "opened":
+            marker = OPENED_PULL + str(pull_request["head"]["ref"])
+            if any(self.job_pushes.rewind(marker, NULL_SHA, at) != at for at in self.job_pushes.trace(branch, head)):
+                return []
+        if activities and not is_merged(pull_request):
+            by_jobs = self.job_pushes.find_edits(number)
+            activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
+            activities = [item for item in activities if not is_retargeted_by_job(self.job_pushes, old, item)]
+            if self.job_pushes.has_unrecorded_edit(number):  # it may have caused any activity except these
+                activities = [item for item in activities if item.action in ("opened", "synchronize")]
+        base_ref = BRANCH + str(pull_request["base"]["ref"])
+        if activities and activities[0].action not in ("opened", "synchronize"):  # those are a person's by now
+            bases = [self.refs[ref] for ref in {base_ref, self.workflows.subscription.default_ref} if ref in self.refs]
+            activities = [
+                item
+                for item in activities
+                if not await is_reviewer_changed_by_job(self.workflows.git, self.job_pushes, pull_request, item, bases)
+            ]
+        if not activities or not self.workflows.subscription.allows(base_ref):
+            return []
+        if base_ref not in self.refs:  # it may be newer than the fetch
+            return [] if self.recorder.confirm_absence(f"base of {PULL_PREFIX}{number}") else None
+        if is_merged(pull_request):  # a list of pull requests does not say who merged them
+            name = self.workflows.repository.full_name
+            pull_request = await fetch_pull_request(self.api, name, number) or pull_request
+        builder = PullRequestEvents(self.workflows, self.api, self.refs)
+        pull_request = await builder.restore_head(pull_request)
+        head = parse_commit_id(pull_request["head"]["sha"])
+        events, has_conflicts = await builder.build(pull_request, activities)
+        if has_conflicts:
+            self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
+            return None
+        if not is_fork or is_merged(pull_request):
+            events = [event for event in events if await self.workflows.select(event)]
+        elif pull_request["state"] != "open" or not self._is_waiting(number, head):  # not again at every poll
+            events = [event for event in events if await self.workflows.may_start(event)]
+        if events and pull_request["state"] != "open":
+            git, commit = self.workflows.git, builder.get_merge_commit(pull_request)
+            # A merge needs no approval only because its code is on the base branch.
+            if is_merged(pull_request) and not await has_ancestor(git, self.refs[base_ref], commit):
+                if not self.recorder.confirm_absence(f"merge of {PULL_PREFIX}{number}"):
+                    return None
+                events = []
+            elif await is_closed_by_job(git, self.job_pushes, old, pull_request, commit):
+                events = []
+        if is_fork and events and not is_merged(pull_request):
+            decision, request = await request_approval(self.workflows, self.recorder, events[0])
+            if decision == "pending" and request is not None:
+                self.progress.approvals.add(request.id)
+                what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
+                if not self.workflows.starter.node.runs.has_ended(request):
+                    self.progress.notices[f"pull/{number}"] = (
+                        f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
+                    )
+            if decision != "approved":
+                return [] if decision == "rejected" else None
+        elif is_fork and pull_request["state"] != "open":
+            await self._withdraw_request(number, head)
+        for index, event in enumerate(events):
+            if event.payload["action"] == "synchronize" and (finder := self._get_head_finder(pull_request, branch)):
+                seen_at = -inf if is_fork else inf  # a fork's push is older than its approval
+                events[index] = event.caused_by(await finder.find_account(branch, old["head"], head, seen_at))
+        return [
+            item
+            for item in events
+            if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
+        ]
+
+    def _get_head_finder(self, pull_request: Document, branch: str) -> PusherFinder | None:
+        """Return the finder for the repository that has a pull request's branch, if there is one."""
+        if not is_from_fork(pull_request):
+            return self.pushers if branch in self.refs else None
+        fork = get_string_at(pull_request, "head", "repo", "full_name")
+        return PusherFinder(self.api, fork, {}) if fork else None
+
+    def _is_waiting(self, number: int, head: str) -> bool:
+        request = find_request(self.workflows, number, head)
+        return request is not None and not self.workflows.starter.node.runs.has_ended(request)
+
+    async def _withdraw_request(self, number: int, head: str) -> None:
+        node, request = self.workflows.starter.node, find_request(self.workflows, number, head)
+        is_waiting = self._is_waiting(number, head)
+        if is_waiting and request and request.origin and node.local.may_change((request.origin.submitter,)):
+            await node.cancel(request.id, PULL_REQUEST_CLOSED)
+
+
+def _to_cursors(subject: str, state: State) -> State:
+    return {f"{subject}/{name}": value for name, value in state.items()}
+
+
+def _parse_states(cursors: Mapping[str, str]) -> dict[int, dict[str, str]]:
+    states: dict[int, dict[str, str]] = {}
+    for key, value in cursors.items():
+        if match := _STATE_KEY.fullmatch(key):
+            states.setdefault(int(match[1]), {})[match[2]] = value
+    return states
+
+
+def _is_open_since(pull_request: Document, since_ms: float) -> bool:
+    """Return whether a pull request is open and was created at or after a Unix time. Forges round down to seconds."""
+    if since_ms == inf or pull_request["state"] != "open" or not pull_request.get("created_at"):
+        return False
+    return (datetime.fromisoformat(pull_request["created_at"]).timestamp() + 1) * 1000 > since_ms

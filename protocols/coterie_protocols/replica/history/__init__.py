@@ -1,0 +1,1 @@
+"""Prunes, transfers and replaces the stored history."""

@@ -1,0 +1,1 @@
+"""Admits and removes members, and manages their keys and names."""

@@ -1,0 +1,1 @@
+"""Who started a run, and who may approve or cancel it."""

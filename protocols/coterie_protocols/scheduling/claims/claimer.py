@@ -1,0 +1,377 @@
+"""Claims open tasks for this peer, within its free slots, its resources and the per-member limits."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from coterie_protocols.clock.ops import Claim, RunId, Submit
+from coterie_protocols.clock.placement import PlacementRecord
+from coterie_protocols.effects import WatchBlob
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import TryLater
+from coterie_protocols.identity import PeerId
+from coterie_protocols.presence.announcer import NO_WORKERS, WorkerTags
+from coterie_protocols.priority_queue import compute_aged_priority
+from coterie_protocols.resources import NO_RESOURCES, Resources
+from coterie_protocols.scheduling.authority.approval import check_decision
+from coterie_protocols.scheduling.authority.requesters import list_all_initiators
+from coterie_protocols.scheduling.claims.candidates import Candidates
+from coterie_protocols.scheduling.claims.held_claims import HeldClaims
+from coterie_protocols.scheduling.claims.leases import Leases
+from coterie_protocols.scheduling.claims.open_tasks import OpenTask, OpenTasks, TaskKey
+from coterie_protocols.scheduling.claims.placement import record_placement
+from coterie_protocols.scheduling.claims.resource_budget import ResourceBudget
+from coterie_protocols.scheduling.claims.transfer_delays import MissingInput
+from coterie_protocols.scheduling.claims.workers import (
+    Tags,
+    WorkerTaskQueues,
+    get_worker_tags,
+    is_for_workers,
+    select_announced_tags,
+)
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_files import find_large_inputs
+from coterie_protocols.scheduling.settings import MemberLimits
+from coterie_protocols.scheduling.tasks.task import TaskView
+from coterie_protocols.scheduling.tasks.task_results import PredeterminedResults
+from coterie_protocols.stimuli import ApprovalDecided
+from coterie_protocols.sync.messages import ANNOUNCED_QUOTAS_MAX, RUNNING, MemberUsage
+
+REVOKED_JOIN_DELAY_S: Final = 15.0
+"""How long to wait before repeating the work of a peer that was admitted by a revoked invitation.
+
+The delay gives admins time to validate that work.
+"""
+
+
+@dataclass(slots=True)
+class Claimer:
+    """Tracks the open tasks and decides which of them this peer claims."""
+
+    candidates: Candidates
+    held: HeldClaims
+    leases: Leases
+    results: PredeterminedResults
+    member_limits: MemberLimits
+    open_tasks: OpenTasks
+    workers: WorkerTaskQueues
+    stopping: bool = False
+    ineligible: dict[RunId, str] = field(default_factory=dict[RunId, str])
+    """The runs that this peer cannot execute, each with the reason."""
+    local_attempts: dict[TaskKey, set[int]] = field(default_factory=dict[TaskKey, set[int]])
+    """The attempts of unfinished tasks that this peer has claimed since it started."""
+    _blob_watches: dict[Cid, WatchBlob] = field(default_factory=dict[Cid, WatchBlob])
+
+    def open(self, key: TaskKey, run: Run, view: TaskView, now: float) -> None:
+        """Open the next attempt of a task, with a backoff if earlier attempts failed."""
+        task_state = view.state
+        supersedes = task_state.claim.cid if task_state.claim else None
+        existing = self.open_tasks.get(key)
+        has_result = self.results.get(key) is not None
+        delay = (
+            0.0 if has_result else self.candidates.settings.compute_retry_delay(task_state.attempt, task_state.failures)
+        )
+        if not self.candidates.state.authority.revoked_joins.isdisjoint(
+            claim.author for claim in run.get_claims(key[1])
+        ):
+            delay = max(delay, REVOKED_JOIN_DELAY_S)
+        is_new = existing is None or (existing.attempt, existing.supersedes) != (task_state.attempt, supersedes)
+        if is_new or (existing is not None and existing.opens_at > now + delay):
+            self.open_at(now + delay, key, run, task_state.attempt, supersedes)
+
+    def open_at(self, opens_at: float, key: TaskKey, run: Run, attempt: int, supersedes: Cid | None) -> None:
+        """Open an attempt that may be claimed from `opens_at` on."""
+        if run.submission is None or self._lacks_original_run(run.submission.op):
+            return
+        is_finished = (
+            run.get_view(key[1], self.candidates.state.authority).status is not None
+            or self.results.get(key) is not None
+        )
+        open_task = OpenTask(
+            key=key,
+            member=self.candidates.get_quota_owner(run),
+            attempt=attempt,
+            supersedes=supersedes,
+            opens_at=opens_at,
+            priority=run.submission.op.priority,
+            lamport=run.submission.header.lamport,
+            combined=run.compute_ranking_hash(key[1], attempt),
+            # Any peer can record a predetermined result.
+            labels=frozenset() if is_finished else frozenset(label.lower() for label in run.specs[key[1]].labels),
+            careful=run.submission.op.guarantee != "normal" and key[1] not in run.protected_tasks,
+            facts=None if is_finished else self.candidates.get_task_facts(run, run.specs[key[1]]),
+            tags=None if is_finished else get_worker_tags(run.submission.op),
+            preferred=dict(run.submission.op.preferred).get(key[1]) if attempt == 1 else None,
+        )
+        if open_task.tags is not None:
+            open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit
+            self.workers.add(open_task)
+            return
+        open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
+        if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
+            self._watch_large_inputs(open_task, run)
+        self.open_tasks.add(open_task)
+
+    def _watch_large_inputs(self, open_task: OpenTask, run: Run) -> None:
+        holders = find_large_inputs(self.candidates.state, run, open_task.key[1])
+        open_task.large_inputs = tuple(holders)
+        for item, holder in holders.items():
+            open_task.missing_blobs[item.blob] = MissingInput(holder)
+            self._blob_watches[item.blob] = WatchBlob(item.blob, item.size_bytes, holder)
+
+    def take_blob_watches(self) -> list[WatchBlob]:
+        """Return the effects for the large inputs of the tasks that have opened since the previous call."""
+        watches, self._blob_watches = list(self._blob_watches.values()), {}
+        return watches
+
+    def _lacks_original_run(self, op: Submit) -> bool:
+        """Return whether the op submits a rerun whose original run has not arrived yet.
+
+        The results to reuse are unknown until the original run arrives.
+        """
+        state = self.candidates.state
+        return state.is_partial and op.rerun is not None and state.run(op.rerun.run) is None
+
+    def get_current_priority(self, key: TaskKey, now: float) -> float | None:
+        """Return the priority of an open task after aging, or None if the task is not open."""
+        open_task = self.open_tasks.get(key) or self.workers.get(key)
+        return None if open_task is None else compute_aged_priority(open_task.priority, now - open_task.opens_at)
+
+    def close(self, key: TaskKey) -> None:
+        """Remove a task that may no longer be claimed."""
+        self.open_tasks.remove(key)
+        self.workers.remove(key)
+
+    def drop_task(self, key: TaskKey, run: Run) -> None:
+        """Drop the local state of a finished task. If the run is over, drop the local state of the run too."""
+        self.local_attempts.pop(key, None)
+        if run.id in self.ineligible and run.is_over(self.candidates.state.authority):
+            del self.ineligible[run.id]
+
+    def mark_ineligible(self, run: RunId, reason: str) -> None:
+        """Leave all tasks of a run to other peers."""
+        self.ineligible[run] = reason
+        for open_task in [open_task for open_task in self.open_tasks if open_task.key[0] == run]:
+            # The task returns to the waiting state, now indefinitely.
+            self.open_tasks.add(replace(open_task, counts_toward_limit=False))
+
+    def reevaluate_open_tasks(self) -> None:
+        """Determine again which open tasks this peer can execute. Due tasks return to the waiting state."""
+        self.ineligible.clear()  # the previous policy may have been the reason
+        for open_task in list(self.open_tasks):
+            self.open_tasks.add(replace(open_task, counts_toward_limit=self.candidates.can_execute(open_task)))
+        for open_task in list(self.workers):
+            self.workers.add(open_task)
+
+    def claim_due(self, now: float) -> list[Claim]:
+        """Claim the tasks that are due, as long as there are free slots or idle workers."""
+        return [*self._claim_jobs(now), *self._claim_for_workers(now)]
+
+    def _claim_jobs(self, now: float) -> list[Claim]:
+        if not len(self.open_tasks) or not (free := self.count_local_free_slots()) or not self._may_claim_jobs():
+            return []
+        claims: list[Claim] = []
+        self.open_tasks.admit(now)
+        budget, running = self._build_budget(), self.count_running()
+        delays = self._compute_delays(self.open_tasks, budget=budget)
+        is_isolated = self.candidates.is_isolated()
+        while len(claims) < free:
+            open_task = self.open_tasks.pop_due(now, delays, running)
+            if open_task is None:
+                break
+            if not budget.admits(open_task) or (
+                is_isolated and self.candidates.requires_connectivity(open_task.careful)
+            ):
+                self.open_tasks.add(open_task)
+                delays[open_task.key] = None
+                continue
+            placement = record_placement(self.candidates, open_task, self.count_free_slots(), self.sum_reserved())
+            claims.append(self._claim(open_task, placement))
+            running[open_task.member] += 1
+            if self.open_tasks.with_requests:
+                budget = self._build_budget(claims, running)
+                delays = self._compute_delays(self.open_tasks, budget=budget)
+        return claims
+
+    def _build_budget(self, new_claims: Sequence[Claim] = (), running: Counter[PeerId] | None = None) -> ResourceBudget:
+        """Build the budget for the next claim. `new_claims` are not held yet, but are included in `running`."""
+        candidates, me = self.candidates, self.candidates.me
+        if not self.open_tasks.with_requests:
+            return ResourceBudget(NO_RESOURCES, (), candidates.settings.labels)
+        available = candidates.get_available(me, self.sum_reserved())
+        for claim in new_claims:
+            available -= self._get_request(me, (claim.run, claim.task))
+        running, is_isolated = running or self.count_running(), candidates.is_isolated()
+        claimable = (
+            task
+            for task in self.open_tasks.with_requests.values()
+            if not self._is_blocked(task, is_isolated)
+            and self.member_limits.may_run(task.member, running[task.member])
+            and candidates.can_execute(task)
+        )
+        return ResourceBudget(available, claimable, candidates.settings.labels)
+
+    def sum_reserved(self) -> dict[PeerId, Resources]:
+        """Return the resources that each member's active claims reserve."""
+        claims = [
+            *((self.candidates.me, held.key) for held in self.held.values()),
+            *((lease.claim.author, key) for key, lease in self.leases.items() if not lease.expired),
+        ]
+        reserved: dict[PeerId, Resources] = {}
+        for peer, key in claims:
+            reserved[peer] = reserved.get(peer, NO_RESOURCES) + self._get_request(peer, key)
+        return reserved
+
+    def _get_request(self, peer: PeerId, key: TaskKey) -> Resources:
+        run = self.candidates.state.run(key[0])
+        if run is None or key[1] not in run.specs or is_for_workers(run):
+            return NO_RESOURCES
+        return self.candidates.get_request(peer, run.specs[key[1]].labels)
+
+    def _claim_for_workers(self, now: float) -> Iterator[Claim]:
+        self.workers.chosen.clear()  # earlier claims are in `held` by now, unless they were lost
+        if not self.workers.local:
+            return
+        self.workers.local.refresh({held.worker for held in self.held.values()}, now)
+        free = self.get_free_workers()
+        if not free or not len(self.workers):
+            return
+        self.workers.update_competitors(self.candidates.find_competitors)
+        delays, running = (
+            self._compute_delays(*self.workers.find_queues(free.values())),
+            self.count_running(for_workers=True),
+        )
+        is_isolated = self.candidates.is_isolated()
+        for worker in free:
+            open_task = self.workers.pop_due(worker, now, delays, running)
+            if open_task is None:
+                continue
+            if is_isolated and self.candidates.requires_connectivity(open_task.careful):
+                self.workers.add(open_task)
+            else:
+                running[open_task.member] += 1
+                yield self._claim(open_task)
+
+    def get_free_workers(self) -> Mapping[int, Tags]:
+        """Return the waiting local workers that have not been assigned a task."""
+        if not self.workers.local.waiting or self.candidates.paused or not self._may_claim():
+            return {}
+        assigned = {held.worker for held in self.held.values()}
+        return {worker: tags for worker, tags in self.workers.local.waiting.items() if worker not in assigned}
+
+    def get_announced_workers(self) -> WorkerTags:
+        """Return the tags of the idle and the busy local workers, for an announcement."""
+        if not self.workers.local:
+            return NO_WORKERS
+        free = set(self.get_free_workers().values())
+        return select_announced_tags(free, self.workers.local.kinds.keys() - free)
+
+    def claim_immediately(self, key: TaskKey) -> Claim | None:
+        """Claim a task regardless of its labels and of free slots."""
+        open_task = self.open_tasks.get(key)
+        if open_task is None or not self._may_claim():
+            return None
+        self.open_tasks.remove(key)
+        return self._claim(open_task)
+
+    def approve(self, request: ApprovalDecided) -> Claim:
+        """Claim a gate to record the user's decision. Raise UserError if that is not possible."""
+        me, state = self.candidates.me, self.candidates.state
+        run = state.run(request.run)
+        check_decision(run, request, me, state.authority, list_all_initiators(run, state) if run else ())
+        claim = self.claim_immediately((request.run, request.task))
+        if claim is None:
+            hint = f"check the run's status and try again in a moment: coterie workflow status {request.run}"
+            raise TryLater(f"{request.task} is not currently waiting for approval", hint)
+        if not request.reject:
+            self.held.approvals[request.run, request.task, claim.attempt] = request
+        return claim
+
+    def _may_claim(self) -> bool:
+        return not self.stopping and self.candidates.state.authority.has_role(self.candidates.me, "work")
+
+    def _may_claim_jobs(self) -> bool:
+        return self.candidates.is_offer_known and self._may_claim()
+
+    def _claim(self, open_task: OpenTask, placement: PlacementRecord | None = None) -> Claim:
+        id, task = open_task.key
+        self.local_attempts.setdefault(open_task.key, set()).add(open_task.attempt)
+        run = self.candidates.state.run(id)
+        assert run is not None, "an open task belongs to a known run"
+        consumed = run.get_consumed(run.specs[task], self.candidates.state.authority)
+        return Claim(id, task, open_task.attempt, open_task.supersedes, consumed, placement)
+
+    def _compute_delays(self, *queues: OpenTasks, budget: ResourceBudget | None = None) -> dict[TaskKey, float | None]:
+        """Return the claim delay in seconds for each waiting task, or None for tasks that cannot run here now."""
+        waiting = [task for queue in queues for task in queue.waiting]
+        if not any(map(self.candidates.can_execute, waiting)):  # counting the free slots visits every member
+            return dict.fromkeys(task.key for task in waiting)
+        free, is_isolated = self.count_free_slots(), self.candidates.is_isolated()
+        reserved = self.sum_reserved() if self.open_tasks.with_requests else {}
+        delays: dict[TaskKey, float | None] = {}
+        for open_task in waiting:
+            if self._is_blocked(open_task, is_isolated) or (budget is not None and not budget.admits(open_task)):
+                delays[open_task.key] = None
+            else:
+                delays[open_task.key] = self.candidates.compute_claim_delay(open_task, free, reserved)
+        return delays
+
+    def _is_blocked(self, open_task: OpenTask, is_isolated: bool) -> bool:
+        return open_task.key[0] in self.ineligible or (
+            is_isolated and self.candidates.requires_connectivity(open_task.careful)
+        )
+
+    def count_local_free_slots(self) -> int:
+        """Return the number of additional jobs that this peer would accept now."""
+        return max(0, self.candidates.get_slots(self.candidates.me) - self.held.count_jobs())
+
+    def count_free_slots(self) -> dict[PeerId, int]:
+        """Return each member's declared slots minus its active claims."""
+        free = {peer: self.candidates.get_slots(peer) for peer in self.candidates.state.members}
+        free[self.candidates.me] = self.count_local_free_slots()
+        for lease in self.leases.get_active():
+            if lease.claim.author in free and not self._is_for_worker(lease.claim.op.run):
+                free[lease.claim.author] -= 1
+        return free
+
+    def _is_for_worker(self, id: RunId) -> bool:
+        run = self.candidates.state.run(id)
+        return run is not None and is_for_workers(run)
+
+    def count_running(self, *, for_workers: bool = False) -> Counter[PeerId]:
+        """Count the jobs that this peer holds for each member or, with `for_workers`, the worker tasks."""
+        held = (claim for claim in self.held.values() if (claim.worker is not None) == for_workers)
+        runs = (self.candidates.state.run(claim.key[0]) for claim in held)
+        return Counter(self.candidates.get_quota_owner(run) for run in runs if run is not None)
+
+    def get_local_reached_limits(self) -> tuple[MemberUsage, ...]:
+        """Return the limits that members have reached on this machine, truncated to fit into an announcement."""
+        running_max = self.member_limits.running_max
+        running = [
+            MemberUsage(member, RUNNING, count, running_max)
+            for member, count in self.count_running().items()
+            if running_max is not None and count >= running_max and member != self.candidates.me
+        ]
+        return (*self.member_limits.over_disk_quota.values(), *running, *self.open_tasks.get_reached_limits())[
+            :ANNOUNCED_QUOTAS_MAX
+        ]
+
+    def get_reached_limits(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
+        """Return the subset of `limits` that `member` has reached on `peer`, which may be the local peer."""
+        if peer != self.candidates.me:
+            return self.candidates.get_reached_limits(peer, member, *limits)
+        return tuple(
+            usage for usage in self.get_local_reached_limits() if usage.member == member and usage.limit in limits
+        )
+
+    def get_next_due(self) -> float:
+        """Return the time at which the next task may be claimed, or infinity if there is none."""
+        due = float("inf")
+        if len(self.open_tasks) and self.count_local_free_slots() and self._may_claim_jobs():
+            job_delays = self._compute_delays(self.open_tasks, budget=self._build_budget())
+            due = self.open_tasks.get_next_due(job_delays, self.count_running())
+        if len(self.workers) and (queues := self.workers.find_queues(self.get_free_workers().values())):
+            delays, running = self._compute_delays(*queues), self.count_running(for_workers=True)
+            due = min(due, *(queue.get_next_due(delays, running) for queue in queues))
+        return due

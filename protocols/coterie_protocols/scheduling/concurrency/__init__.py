@@ -1,0 +1,1 @@
+"""Concurrency groups, and the cancellations that they require."""

@@ -1,0 +1,1 @@
+"""Derives the state of a run from its ops."""

@@ -1,0 +1,1 @@
+"""Derives the state and the result of a task from its ops."""

@@ -1,0 +1,1 @@
+"""Registered workflows, and the schedules and events that start them."""

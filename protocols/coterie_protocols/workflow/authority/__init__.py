@@ -1,0 +1,1 @@
+"""What the jobs of a run may access: tokens, environments and caches."""

@@ -1,0 +1,1 @@
+"""Encodes and decodes the blobs that hold plans and registered workflows."""

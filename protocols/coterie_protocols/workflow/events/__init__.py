@@ -1,0 +1,1 @@
+"""Decides whether an event triggers a workflow."""

@@ -1,0 +1,1 @@
+"""Turns a parsed workflow into the tasks of a run."""

@@ -1,0 +1,1 @@
+"""Selects, validates and seals secrets and variables."""

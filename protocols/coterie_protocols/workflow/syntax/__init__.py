@@ -1,0 +1,1 @@
+"""Parses and validates workflow files and action files."""
