@@ -14,7 +14,7 @@ from coterie_protocols.effects import Disconnect, Effect, ReplaceLog, StageEvent
 from coterie_protocols.replica.history import state_transfer
 from coterie_protocols.sync.messages import EventsPruned
 from protocols.builders import EventBuilder, claim, done, key, run_of, spec, submit
-from protocols.replica.test_pruning import checkpoint, make_history, make_retention_update, runs
+from protocols.replica.history.test_pruning import checkpoint, make_history, make_retention_update, runs
 from protocols.replica_harness import ReplicaHarness, of, scheduling
 
 VICTIM, OBSERVER = 3, 4
