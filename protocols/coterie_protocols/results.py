@@ -31,9 +31,9 @@ ARTIFACT_UNAVAILABLE: Final = "Unable to download the artifact"
 _TIMEOUT: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")
 """Releases before 0.3.0 wrote the second wording. A call or a whole run puts the ID of the job in front."""
 _DEADLOCK: Final = re.compile(r"(?:\A|: )deadlock: concurrency group ")
-"""The start of the reasons in `scheduling/concurrency/group_rules.py`. A call or a whole run puts the ID of the job in front."""
+"""The start of the reasons in `group_rules.py`. A call or a whole run puts the ID of the job in front."""
 _SUPERSEDED: Final = re.compile(r"superseded by .+ in concurrency group ")
-"""The start of the reason that `scheduling/concurrency/group_rules.py` gives a preempted run or job."""
+"""The start of the reason that `group_rules.py` gives a preempted run or job."""
 _OVERTAKEN: Final = "run {run} is newer and has already started "
 """The start of the reason with which the voters refuse a protected job. A call puts the ID of the job in front."""
 

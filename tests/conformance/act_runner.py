@@ -78,4 +78,4 @@ def run_case(case: Mapping[str, Any], workdir: Path, *extra_arguments: str) -> d
 
 
 def _list_run_files(state: Path) -> list[Path]:
-    return list(state.glob(f"coterie/app/local/*/{RUN_FILE}"))
+    return list(state.glob(f"coterie/local/*/{RUN_FILE}"))

@@ -57,7 +57,7 @@ from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie.node.network.adapter import Libp2pNetwork
-from coterie.node.peer.metrics import ReachabilityMetrics
+from coterie.node.network.metrics import ReachabilityMetrics
 from coterie.node.peer.peer import Peer
 from coterie.node.transfer.blob_copies import COPY_SERVICE, build_copier
 from coterie.node.transfer.blob_fetcher import BlobFetcher

@@ -43,11 +43,10 @@ from coterie.cluster.views import (
     VerifyView,
 )
 from coterie.formats.artifact_file import compute_artifact_id
-from coterie.node.network.report import NetworkCounters
 from coterie.node.peer.peer import Peer
 from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.events import Store
-from coterie.node.ports.network import KnownPeer, Network
+from coterie.node.ports.network import KnownPeer, Network, NetworkCounters
 from coterie.node.ports.tasks import Logs
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.node.transfer.fetch_server import UploadProgress, read_blob

@@ -90,7 +90,7 @@ class SharedBlobs:
     async def get(self, text: str, source: str | None) -> AsyncGenerator[Download]:
         """Open the file with the CID `text`. May raise UserError; reading it may raise Unreachable or BadMessage.
 
-        `source` is an IPFS node in the format of `coterie.node.ports.network.FileDownloader`. If it is given, no other peer
+        `source` is an IPFS node in the format of `FileDownloader`. If it is given, no other peer
         is queried.
         """
         cid = parse_user_cid(text)

@@ -248,8 +248,8 @@ def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None
     assert ("■ cancelled" in out) == (times == 1)
     assert not is_alive(pid)
     assert "resume" in err
-    assert not any((tmp_path / "state").glob("coterie/app/local/*/work/*"))
-    records = next((tmp_path / "state").glob("coterie/app/local/*/run.jsonl")).read_text().splitlines()
+    assert not any((tmp_path / "state").glob("coterie/local/*/work/*"))
+    records = next((tmp_path / "state").glob("coterie/local/*/run.jsonl")).read_text().splitlines()
     assert json.loads(records[-1]) == {"status": "cancelled"}
 
 

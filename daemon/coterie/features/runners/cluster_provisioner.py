@@ -21,7 +21,7 @@ from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 SECRET: Final = "RUNNER_SECRET"
 FILE: Final = "github-runner.yml"
-ACTION: Final = "coterie/actions/runner@v1"
+ACTION: Final = "coterie/runner@v1"
 TIMEOUT_MINUTES: Final = 5 * 24 * 60
 """GitHub's maximum job duration of five days."""
 WEEK_MS: Final = 7 * 24 * 3600 * 1000

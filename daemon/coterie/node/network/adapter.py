@@ -24,11 +24,19 @@ from coterie.node.network.bootstrap.search import BootstrapAttempt
 from coterie.node.network.composition import Composition, IsMember, NetworkCallbacks
 from coterie.node.network.connections.address_book import NoPeerStore
 from coterie.node.network.node import NetworkComponent
-from coterie.node.network.report import ConnectionsReport, NetworkCounters, NetworkReport
+from coterie.node.network.report import ConnectionsReport, NetworkReport
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.network.transport.private_network import KEY_MISMATCH_REASON
 from coterie.node.ports.blobs import Blocks
-from coterie.node.ports.network import Deliver, FileDownloader, KnownPeer, MemberStreams, PeerStore, Serve
+from coterie.node.ports.network import (
+    Deliver,
+    FileDownloader,
+    KnownPeer,
+    MemberStreams,
+    NetworkCounters,
+    PeerStore,
+    Serve,
+)
 from coterie.system.exception_groups import unwrap_single
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError

@@ -6,11 +6,12 @@ registers with `Reporters` when it is created; a disabled component reports None
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, TypeVar
 
 from coterie.node.network.own_addresses import OwnAddress
+from coterie.node.ports.network import NetworkCounters
 
 MappingProtocol = Literal["PCP", "NAT-PMP", "UPnP"]
 NatType = Literal["unknown", "open", "cone", "symmetric"]
@@ -181,32 +182,6 @@ class Reporters:
 
 def _collect(reporter: Callable[[], ReportT] | None) -> ReportT | None:
     return reporter() if reporter is not None else None
-
-
-@dataclass(frozen=True, slots=True)
-class NetworkCounters:
-    """A snapshot of the totals since startup. `connections` and `peers` are gauges.
-
-    `dropped` is keyed by reason, and `bootstrap_attempts` by method and result.
-    """
-
-    frames_in: int
-    frames_out: int
-    frame_bytes_in: int
-    frame_bytes_out: int
-    gossip_in: int
-    gossip_out: int
-    fetches_made: int
-    fetches_served: int
-    fetch_bytes_in: int
-    fetch_bytes_out: int
-    dials: int
-    dial_failures: int
-    connections: int
-    peers: int
-    remembered: int
-    dropped: Mapping[str, int]
-    bootstrap_attempts: Mapping[tuple[str, str], int]
 
 
 @dataclass(slots=True)

@@ -4,19 +4,18 @@ The number of time series is bounded: no label value comes from a peer, and the 
 capped. All metric names start with `coterie_`.
 """
 
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Generator, Iterable, Mapping
 from contextlib import contextmanager
-from typing import Final, get_args
+from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, Metric
 from prometheus_client.platform_collector import PlatformCollector
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
-from coterie.node.network.report import NetworkCounters, NetworkReport
-from coterie.node.network.verdict import Reach, classify_reach
 from coterie.node.peer.job_metrics import JobMetrics
+from coterie.node.ports.network import NetworkCounters
 from coterie_protocols.clock.ops import Status
 
 SAVE_SECONDS: Final = (0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 2.0)
@@ -161,33 +160,6 @@ class _NetworkCollector(Collector):
         for labels, count in sorted(counters.bootstrap_attempts.items()):
             attempts.add_metric(labels, count)
         yield attempts
-
-
-class ReachabilityMetrics(Collector):
-    """Metrics on whether other peers can reach this peer. Alert on these metrics to detect router changes."""
-
-    def __init__(self, report: Callable[[], NetworkReport]) -> None:
-        self._report = report
-
-    def describe(self) -> Iterable[Metric]:
-        """Return nothing, so that registering the collector does not compute the metrics."""
-        return ()
-
-    def collect(self) -> Iterable[Metric]:
-        report = self._report()
-        current, mapping = classify_reach(report), report.mapping
-        reach = GaugeMetricFamily(
-            "coterie_reach", "Reachability of this peer: 1 for the current level", labels=("reach",)
-        )
-        for level in get_args(Reach):
-            reach.add_metric((level,), level == current)
-        yield reach
-        forwarded = mapping is not None and mapping.external is not None
-        yield GaugeMetricFamily(
-            "coterie_port_forwarded", "Whether the router forwards this peer's port", value=forwarded
-        )
-        relays = len(report.relay.relays) if report.relay else 0
-        yield GaugeMetricFamily("coterie_relays", "Peers that relay connections to this peer", value=relays)
 
 
 def _build_counter_family(name: str, help_text: str, label: str, values: Mapping[str, int]) -> Metric:

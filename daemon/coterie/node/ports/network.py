@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
@@ -184,3 +184,29 @@ class FileDownloader(Protocol):
         UserError if `cid` is a directory or `source` is invalid.
         """
         ...
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkCounters:
+    """A snapshot of the totals since startup. `connections` and `peers` are gauges.
+
+    `dropped` is keyed by reason, and `bootstrap_attempts` by method and result.
+    """
+
+    frames_in: int
+    frames_out: int
+    frame_bytes_in: int
+    frame_bytes_out: int
+    gossip_in: int
+    gossip_out: int
+    fetches_made: int
+    fetches_served: int
+    fetch_bytes_in: int
+    fetch_bytes_out: int
+    dials: int
+    dial_failures: int
+    connections: int
+    peers: int
+    remembered: int
+    dropped: Mapping[str, int]
+    bootstrap_attempts: Mapping[tuple[str, str], int]

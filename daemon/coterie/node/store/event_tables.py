@@ -209,7 +209,7 @@ class EventTables:
         """Return the position to resume from, and the next batch of events that `have` does not cover.
 
         The batch is empty if no such events remain. Otherwise it has at least one event and, if it has several, at most
-        `bytes_max` bytes. For the rules, see `coterie.node.store.coverage`. The time is O(chains + result), regardless of
+        `bytes_max` bytes. For the rules, see `coverage.py`. The time is O(chains + result), regardless of
         how many events are stored or covered.
         """
         with translate_store_errors(self._file.path), ExitStack() as cursors:

@@ -211,7 +211,7 @@ DAEMON = textwrap.dedent(
 
 
 async def test_next_daemon_cleans_up_after_a_killed_daemon(tmp_path: Path) -> None:
-    support = str(Path(__file__).parent.parent.parent)
+    support = str(Path(__file__).parents[3])
     daemon = await trio.lowlevel.open_process(
         [sys.executable, "-c", DAEMON, str(tmp_path)], env={"PYTHONPATH": support, "PATH": "/bin"}
     )

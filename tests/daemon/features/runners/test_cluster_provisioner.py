@@ -113,7 +113,7 @@ async def test_capacity_is_zero_without_a_runner_binary_or_an_allowing_policy(
     assert make_provisioner(ServiceHarness(tmp_path, slots=4)).get_capacity() == RunnerCapacity(0, 0)
     for policy, slots in (
         (Policy(), 4),
-        (Policy(actions=("coterie/actions/runner@*",)), 4),
+        (Policy(actions=("coterie/runner@*",)), 4),
         (Policy(actions=("actions/*",)), 0),
         (Policy(repositories=("github.com/acme/*",)), 0),
         (Policy(pinned=True), 0),

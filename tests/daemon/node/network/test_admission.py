@@ -9,14 +9,8 @@ from contracts.libp2p_node import SETTINGS, make_node_key, open_libp2p_node
 from contracts.network_contract import poll_until
 from coterie.node.network.connections.dialer import DialAttempt
 from coterie.node.network.settings import NetworkSettings
-from coterie.node.network.transport.admission import (
-    BUCKETS_MAX,
-    KNOWN_MAX,
-    PENALTY_TOKENS,
-    Denylist,
-    HostAdmission,
-    RateLimiter,
-)
+from coterie.node.network.transport.admission import KNOWN_MAX, PENALTY_TOKENS, Denylist, HostAdmission
+from coterie.system.rate_limiter import BUCKETS_MAX, RateLimiter
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 

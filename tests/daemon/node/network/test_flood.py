@@ -15,7 +15,7 @@ from support.honest_pair import open_honest_pair
 
 pytestmark = pytest.mark.libp2p
 
-FLOODER = Path(__file__).resolve().parent.parent.parent / "support" / "flooder.py"
+FLOODER = Path(__file__).resolve().parents[3] / "support" / "flooder.py"
 
 
 async def test_flood_neither_blocks_sync_nor_leaks_connections() -> None:

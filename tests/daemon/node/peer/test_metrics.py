@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from coterie.node.network.metrics import ReachabilityMetrics
 from coterie.node.network.own_addresses import OwnAddress
 from coterie.node.network.report import LiveCounters, MappingReport
-from coterie.node.peer.metrics import Metrics, ReachabilityMetrics
+from coterie.node.peer.metrics import Metrics
 from coterie_protocols.effects import StartTask
 from protocols.builders import EventBuilder, claim, done, key, run_of, spec, submit
 from support.fake_daemon import FakeNetworkReporter

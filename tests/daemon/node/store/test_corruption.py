@@ -140,7 +140,7 @@ def test_a_directory_without_write_permission(tmp_path: Path) -> None:
 
 
 def _run_in_child(scenario: str, directory: Path, *wrapper: str) -> subprocess.CompletedProcess[str]:
-    paths = os.pathsep.join([str(Path(__file__).parent.parent.parent), *sys.path])
+    paths = os.pathsep.join([str(Path(__file__).parents[3]), *sys.path])
     return subprocess.run(
         [*wrapper, sys.executable, __file__, scenario, str(directory)],
         env={**os.environ, "PYTHONPATH": paths},

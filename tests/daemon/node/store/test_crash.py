@@ -36,7 +36,7 @@ def test_log_replacement_is_atomic_under_sigkill(tmp_path: Path) -> None:
 
 
 def _run_scenario(scenario: str, path: Path) -> str:
-    tests = str(Path(__file__).parent.parent.parent)
+    tests = str(Path(__file__).parents[3])
     result = subprocess.run(
         [sys.executable, __file__, scenario, str(path)],
         env={**os.environ, "PYTHONPATH": os.pathsep.join([tests, *sys.path])},

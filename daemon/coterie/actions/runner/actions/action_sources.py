@@ -108,7 +108,7 @@ class ActionSources:
 
     `overrides` maps `owner/name@ref` to directories. `mirrors` contains Git repositories as owner/name or
     owner/name.git. `url` is the base URL to which `/owner/name` is appended; nothing is fetched unless both `url` and
-    `cache` are set. `runner_dir` contains the runner program for `coterie/actions/runner`. Steps whose action matches a pattern
+    `cache` are set. `runner_dir` contains the runner program for `coterie/runner`. Steps whose action matches a pattern
     in `skipped` do not run.
 
     Fetches are anonymous unless `uses_credentials` is set. `are_mirrors_public` gives the mirrors, the overrides and a

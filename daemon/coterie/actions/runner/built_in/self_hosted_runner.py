@@ -1,4 +1,4 @@
-"""`coterie/actions/runner`: acts as a self-hosted runner for one GitHub, Gitea or Forgejo job.
+"""`coterie/runner`: acts as a self-hosted runner for one GitHub, Gitea or Forgejo job.
 
 The action runs the forge's own runner program. Only the daemon that polls the forge's job queue submits this action;
 user workflows do not. The `secret` input is a single-use runner registration.

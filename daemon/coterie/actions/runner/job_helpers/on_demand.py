@@ -1,4 +1,4 @@
-"""`python -m coterie.actions.runner.job_helpers.on_demand PROGRAM ARGUMENT...`: downloads pipx or yarn once, and runs it."""
+"""Downloads pipx or yarn once, and runs it. The arguments of this module are `PROGRAM ARGUMENT...`."""
 
 import fcntl
 import os

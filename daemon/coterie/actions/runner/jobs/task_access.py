@@ -37,7 +37,7 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
     path = f"{workspace.to_job(command.parent)}:{config.base_env.get('PATH', '')}"
     env = {**config.base_env, "PATH": path, JOB_SOCKET_VARIABLE: str(socket_path)}
     # A self-hosted runner executes the forge's jobs, which may come from forks.
-    hosts_runner = any(step.uses and step.uses.startswith("coterie/actions/runner@") for step in job.steps)
+    hosts_runner = any(step.uses and step.uses.startswith("coterie/runner@") for step in job.steps)
     if api is None or hosts_runner or not get_planned_authority(config.submission).gets_credentials:
         yield replace(config, base_env=env)
         return

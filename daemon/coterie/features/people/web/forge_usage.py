@@ -9,7 +9,7 @@ import trio
 
 from coterie.api.problems import RequestRejected
 from coterie.features.people.actions import PersonActions
-from coterie.node.network.transport.admission import RateLimiter
+from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError

@@ -14,7 +14,7 @@ from starlette.datastructures import Headers
 
 from coterie.api.guard import Message, Send
 from coterie.api.problems import RequestRejected
-from coterie.node.network.transport.admission import RateLimiter
+from coterie.system.rate_limiter import RateLimiter
 
 CLIENT_REQUESTS_PER_S: Final = 10.0
 TOTAL_REQUESTS_PER_S: Final = 50.0

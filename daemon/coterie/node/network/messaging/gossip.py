@@ -26,9 +26,9 @@ from coterie.node.network.messaging.gossipsub_setup import decode_peer_id, make_
 from coterie.node.network.own_addresses import OwnAliases
 from coterie.node.network.report import LiveCounters
 from coterie.node.network.settings import NetworkSettings
-from coterie.node.network.transport.admission import RateLimiter
 from coterie.node.ports.network import Deliver
 from coterie.system.patches import patch
+from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import GossipReceived

@@ -32,7 +32,7 @@ from coterie.node.network.messaging.framing import (
 )
 from coterie.node.network.node import Node
 from coterie.node.network.report import Reachable
-from coterie.node.network.transport.admission import RateLimiter
+from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 

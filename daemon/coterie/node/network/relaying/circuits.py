@@ -25,8 +25,8 @@ from coterie.node.network.messaging.framing import (
     write_message,
 )
 from coterie.node.network.node import Node
-from coterie.node.network.transport.admission import RateLimiter
 from coterie.node.network.transport.connection import Circuit, CircuitLimit
+from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 

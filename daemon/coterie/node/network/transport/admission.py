@@ -1,68 +1,23 @@
-"""Admission control: the denylist, rate limiters and the decision to accept an inbound connection.
+"""Admission control: the denylist, and the decision to accept an inbound connection.
 
 That decision precedes the handshake, which is the expensive part of a connection. The peer ID is not known yet, so
 limits apply per IPv4 address or per IPv6 /64, which one party typically controls.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
 from coterie.node.network.settings import NetworkSettings
+from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.identity import PeerId
-
-BUCKETS_MAX: Final = 4096
-_BURST_S: Final = 2.0
 
 PREFIX_BITS: Final = 64
 KNOWN_MAX: Final = 1024
 PENALTY_TOKENS: Final = 8.0
 """The number of handshake tokens that a host loses when one of its peers misbehaves."""
 _GLOBAL_KEY: Final = ""
-
-
-@dataclass(slots=True)
-class _Bucket:
-    tokens: float
-    at: float
-
-
-class RateLimiter:
-    """A token bucket per key, with a rate of `per_s` and a capacity of `burst`."""
-
-    def __init__(self, per_s: float, burst: float | None = None) -> None:
-        """`burst` defaults to two seconds' worth of tokens."""
-        self._per_s = per_s
-        self._burst = per_s * _BURST_S if burst is None else burst
-        self._buckets = BoundedCache[str, _Bucket](BUCKETS_MAX)
-
-    def allow(self, key: str, now: float) -> bool:
-        """Consume a token for `key`, or return False if none is left. `now` is monotonic time in seconds."""
-        bucket = self._refill(key, now)
-        if bucket.tokens < 1:
-            return False
-        bucket.tokens -= 1
-        return True
-
-    def deduct(self, key: str, tokens: float, now: float) -> None:
-        """Remove up to `tokens` tokens as a penalty."""
-        bucket = self._refill(key, now)
-        bucket.tokens = max(0.0, bucket.tokens - tokens)
-
-    def borrow(self, key: str, tokens: float, now: float) -> float:
-        """Remove `tokens` tokens, even if that leaves a debt. Return how many of them the bucket had."""
-        bucket = self._refill(key, now)
-        covered = min(tokens, max(0.0, bucket.tokens))
-        bucket.tokens -= tokens
-        return covered
-
-    def _refill(self, key: str, now: float) -> _Bucket:
-        bucket = self._buckets.get(key) or self._buckets.put(key, _Bucket(self._burst, now))
-        bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.at) * self._per_s)
-        bucket.at = now
-        return bucket
 
 
 class Denylist:

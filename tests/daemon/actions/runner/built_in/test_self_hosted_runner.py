@@ -1,4 +1,4 @@
-"""Tests the `coterie/actions/runner` action, which runs a forge's self-hosted runner in the job sandbox."""
+"""Tests the `coterie/runner` action, which runs a forge's self-hosted runner in the job sandbox."""
 
 import base64
 import json
@@ -29,7 +29,7 @@ def make_harness(tmp_path: Path, program: Path | None) -> RunnerHarness:
 
 
 def make_steps(secret: str, kind: str = "github") -> str:
-    return f"- uses: coterie/actions/runner@v1\n  with: {{kind: {kind}, secret: '{secret}'}}\n"
+    return f"- uses: coterie/runner@v1\n  with: {{kind: {kind}, secret: '{secret}'}}\n"
 
 
 def register_runner(scale_set: FakeScaleSet, name: str) -> str:

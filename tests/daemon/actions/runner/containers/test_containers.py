@@ -363,7 +363,7 @@ async def test_next_daemon_removes_containers_of_a_killed_daemon(tmp_path: Path,
     code = f"""
 import sys, trio
 from pathlib import Path
-sys.path.insert(0, {str(Path(__file__).parent.parent.parent)!r})
+sys.path.insert(0, {str(Path(__file__).parents[4])!r})
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 async def main():
     harness = RunnerHarness(Path({str(tmp_path)!r}))

@@ -1,4 +1,4 @@
-"""`python -m coterie.actions.runner.job_helpers.services systemctl|service ARGUMENT...`: controls the services of one job.
+"""Controls the services of one job. The arguments of this module are `systemctl|service ARGUMENT...`.
 
 The servers are processes of the job, so they have its files, network and limits, and end with it.
 """

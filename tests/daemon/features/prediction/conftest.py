@@ -1,4 +1,4 @@
-"""Fixtures for the tests of local runs."""
+"""Fixtures for the tests of predictions."""
 
 from pathlib import Path
 

@@ -1,0 +1,97 @@
+"""Opens pages of the dashboard in a browser, as `--web` does."""
+
+import os
+import sys
+from collections.abc import Generator
+from contextlib import contextmanager
+from html import escape
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import TYPE_CHECKING
+from urllib.parse import quote, urlsplit
+
+from coterie.cli.render.output import print_json, print_message, print_text
+from coterie.cli.runs.targets import HTTP_NOT_FOUND, find_jobs, is_execution
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.client.calls.client import Client
+    from coterie.formats.documents import DashboardDocument, RunOrExecutionDocument
+
+
+def open_run_page(client: "Client", document: "RunOrExecutionDocument", job: str | None, as_json: bool) -> None:
+    """Open the page of a run, of one of its jobs, or of an execution. Raise UserError for a local run."""
+    if "folder" in document:
+        raise UserError("the dashboard does not show local runs", "omit --web")
+    if is_execution(document):
+        open_page(client, f"/executions/{document['id']}", as_json)
+        return
+    jobs = [] if job is None else find_jobs(document, job)
+    suffix = f"/jobs/{quote(jobs[0], safe='')}" if len(jobs) == 1 else ""
+    open_page(client, f"/runs/{document['run']}{suffix}", as_json)
+
+
+def open_page(client: "Client", path: str, as_json: bool, no_browser: bool = False) -> None:
+    """Print a URL that signs in and shows the page at `path`, and open it if there is a display."""
+    sign_in = request_sign_in_url(client)
+    url = sign_in["url"].replace("/#", f"{path}#", 1)
+    if as_json:
+        print_json({**sign_in, "url": url})
+        return
+    print_text(url)
+    if tunnel := format_ssh_tunnel(sign_in["address"]):
+        print_message(f"run this on your local machine first:  {tunnel}")
+    elif not no_browser and has_display():
+        import webbrowser
+
+        try:
+            with create_redirect_file(url) as file:
+                if not webbrowser.open(file.as_uri()) or not client.wait_for_dashboard_login(sign_in["url"]):
+                    print_message("could not open a browser; open the URL manually")
+        except OSError as error:
+            print_message(
+                f"cannot write a redirect file to your home directory ({error.strerror}); open the URL manually"
+            )
+
+
+def request_sign_in_url(client: "Client") -> "DashboardDocument":
+    """Request a sign-in URL. Raise UserError if the daemon is too old to have a dashboard."""
+    from coterie.client.calls.client import RequestRejected
+
+    try:
+        return client.open_dashboard()
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        raise UserError(
+            "the running daemon is too old to have a dashboard", "restart it: coterie stop, then coterie start"
+        ) from None
+
+
+def has_display() -> bool:
+    return sys.platform == "darwin" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY")))
+
+
+@contextmanager
+def create_redirect_file(url: str) -> Generator[Path]:
+    """Yield an HTML file that redirects to `url`.
+
+    The file keeps the URL out of the browser's command line, which any local user can read. It is created directly in
+    the home directory, because sandboxed browsers cannot read hidden directories.
+    """
+    page = f'<!doctype html><meta http-equiv="refresh" content="0; url={escape(url)}"><title>Coterie</title>'
+    with NamedTemporaryFile("w", prefix="coterie-page-", suffix=".html", dir=Path.home()) as file:
+        file.write(page)
+        file.flush()
+        yield Path(file.name)
+
+
+def format_ssh_tunnel(address: str) -> str:
+    """Return the ssh command that forwards the dashboard to the SSH client's machine, or "" outside SSH."""
+    connection = os.environ.get("SSH_CONNECTION", "").split()  # client address and port, server address and port
+    if len(connection) != 4:
+        return ""
+    url = urlsplit(address)
+    user = os.environ.get("USER") or os.environ.get("LOGNAME") or "USER"
+    port = "" if connection[3] == "22" else f" -p {connection[3]}"
+    return f"ssh -N -L {url.port}:{url.hostname}:{url.port}{port} {user}@{connection[2]}"
