@@ -23,6 +23,7 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
+from unittest.mock import Mock
 
 import click
 
@@ -186,10 +187,14 @@ def import_commands(command: click.Command) -> None:
 def preload() -> None:
     """Import the daemon and the commands, and the modules that most of them import on demand."""
     from coterie.app.name_servers import patch_dns_resolver
+    from coterie.features import iter_features, load_target
 
     patch_dns_resolver()
     for module in PRELOADED_MODULES:
         import_module(module)
+    for package, feature in iter_features():
+        if feature.install:
+            load_target(f"{package}.{feature.install}")
     import_commands(import_module("coterie.cli.main").coterie)
 
 
@@ -197,9 +202,10 @@ def fill_caches() -> None:
     """Prepare the routes of the API and load the CA certificates, which every daemon would otherwise do itself."""
     import httpx
 
-    from support.assembly import get_complete_api
+    from coterie.api.routes.application import create_api
+    from coterie.api.services import ApiExtensions
 
-    get_complete_api().app.openapi()
+    create_api(Mock(), Mock(extensions=ApiExtensions()), Mock(), "0").app.openapi()
     httpx.create_ssl_context()
 
 
