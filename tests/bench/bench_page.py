@@ -75,7 +75,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         state.with_peer(peer).save()
         client = make_client(peer)
         wait_until(lambda: _is_up(client), "the daemon", READY_S, 0.1)
-        for row in client._get("/v1/runs?status=running&limit=200")["rows"]:
+        for row in client.get("/v1/runs?status=running&limit=200")["rows"]:
             client.cancel(row["run"], "synthetic run without a plan")
         idle = measure_usage([peer.pid], SAMPLE_S[effort])[0].cpu_percent
         yield from _measure_lists(client)
@@ -100,8 +100,8 @@ def _timed_ms(ask: Callable[[], object]) -> float:
 
 def _measure_lists(client: Client) -> Iterator[Figure]:
     total = sum(client.status()["runs"].values())
-    first = _timed_ms(lambda: client._get("/v1/runs"))
-    later = percentile([_timed_ms(lambda: client._get("/v1/runs?status=failure")) for _ in range(10)], 50)
+    first = _timed_ms(lambda: client.get("/v1/runs"))
+    later = percentile([_timed_ms(lambda: client.get("/v1/runs?status=failure")) for _ in range(10)], 50)
     yield Figure(what=f"a list of {total:,} runs, after a start", value=first, unit="ms")
     yield Figure(what="  later, filtered", value=later, unit="ms")
 
@@ -110,12 +110,12 @@ def _measure_long_log(client: Client, size: int) -> Iterator[Figure]:
     run = submit(client, f"yes {'x' * 99} | head -c {size}")["run"]
     wait_until_finished(client, run, READY_S)
     lines, search = f"/v1/workflows/{run}/lines/job", f"/v1/workflows/{run}/search/job"
-    first = _timed_ms(lambda: client._get(f"{lines}?from=-200"))
+    first = _timed_ms(lambda: client.get(f"{lines}?from=-200"))
     yield Figure(what=f"the end of a log of {size // 1_000_000} MB", value=first, unit="ms")
     middle = size // 200
-    later = percentile([_timed_ms(lambda: client._get(f"{lines}?from={middle}&count=200")) for _ in range(10)], 50)
+    later = percentile([_timed_ms(lambda: client.get(f"{lines}?from={middle}&count=200")) for _ in range(10)], 50)
     yield Figure(what="  any other part of it, later", value=later, unit="ms")
-    searched = _timed_ms(lambda: client._get(f"{search}?text=nothing"))
+    searched = _timed_ms(lambda: client.get(f"{search}?text=nothing"))
     yield Figure(what="  a search through all of it", value=searched, unit="ms")
 
 

@@ -182,9 +182,9 @@ def test_serves_plans_and_validates_dependencies(client: Client) -> None:
     valid_result = client._call("POST", "/v1/workflows/flow/validate-dependencies")
     assert (valid_result["valid"], valid_result["batches"]) == (True, [["a"], ["b"]])
     cyclic = {"document": make_workflow_document(make_step("a", "b"), make_step("b", "a"))}
-    cyclic_result = client._post("/v1/workflows/any/validate-dependencies", cyclic)
+    cyclic_result = client.post("/v1/workflows/any/validate-dependencies", cyclic)
     assert (cyclic_result["valid"], cyclic_result["cycles"]) == (False, [["a", "b", "a"]])
-    run_result = client._post(f"/v1/workflows/{RUN}/validate-dependencies", {})
+    run_result = client.post(f"/v1/workflows/{RUN}/validate-dependencies", {})
     assert run_result["batches"] == [["build"]]
     with pytest.raises(RequestRejected) as raised:
         client.execution_plan("nothing")

@@ -123,7 +123,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def give_app_key(self, member: str, *, withdraw: bool = False) -> AppKeyHoldersDocument:
         """Give this machine's GitHub App key to a member, or withdraw it, and return the members that have it."""
-        return self._post("/v1/github/app-key", {"member": member, "withdraw": withdraw})
+        return self.post("/v1/github/app-key", {"member": member, "withdraw": withdraw})
 
     def notifications(self) -> NotificationsDocument:
         """Return the notification targets and their status."""
@@ -131,7 +131,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def test_notifications(self) -> NotificationTestDocument:
         """Send a test message to each target and return the results."""
-        return self._post("/v1/notifications/test", {}, NOTIFY_TIMEOUT_S)
+        return self.post("/v1/notifications/test", {}, timeout_s=NOTIFY_TIMEOUT_S)
 
     def clock(self) -> ClockDocument:
         """Return the clock's heads, frontier and digest."""
@@ -151,19 +151,19 @@ class Client(ExecutionCalls, TaskCalls):
 
     def test_histories(self, prefix: str) -> HistoriesDocument:
         """Return the recent history of a run's failed and flaky tests."""
-        return self._get(f"/v1/runs/{quote_segment(prefix)}/tests")
+        return self.get(f"/v1/runs/{quote_segment(prefix)}/tests")
 
     def pending_deployments(self, prefix: str) -> PendingDeploymentsDocument:
         """Return the commits that the approvals of a run would deploy."""
-        return self._get(f"/v1/runs/{quote_segment(prefix)}/pending-deployments")
+        return self.get(f"/v1/runs/{quote_segment(prefix)}/pending-deployments")
 
     def deployments(self, repository: str) -> DeploymentsDocument:
         """Return the deployments of each environment, given a repository's full name."""
-        return self._get("/v1/deployments", repository=repository)
+        return self.get("/v1/deployments", repository=repository)
 
     def timings(self, repository: str) -> TimingsDocument:
         """Return the trends of queue time and run time, given a repository's full name."""
-        return self._get("/v1/timings", repository=repository)
+        return self.get("/v1/timings", repository=repository)
 
     def run(self, prefix: str) -> RunDocument:
         """Return a run by its ID or a unique prefix."""
@@ -198,20 +198,20 @@ class Client(ExecutionCalls, TaskCalls):
 
     def submit(self, request: Mapping[str, object]) -> RunDocument:
         """Submit a run. `request` has the fields of `SubmitRequest` in coterie.cluster.requests."""
-        return self._post("/v1/workflows", request)
+        return self.post("/v1/workflows", request)
 
     def rerun(self, prefix: str, request: Mapping[str, object]) -> RunDocument:
         """Rerun a finished run as a new run. `request` is the body of the rerun route."""
-        return self._post(f"/v1/workflows/{quote_segment(prefix)}/rerun", request, RERUN_TIMEOUT_S)
+        return self.post(f"/v1/workflows/{quote_segment(prefix)}/rerun", request, timeout_s=RERUN_TIMEOUT_S)
 
     def cancel(self, prefix: str, reason: str) -> RunDocument:
         """Request cancellation of a run."""
-        return self._post(f"/v1/workflows/{quote_segment(prefix)}/cancel", {"reason": reason})
+        return self.post(f"/v1/workflows/{quote_segment(prefix)}/cancel", {"reason": reason})
 
     def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunDocument:
         """Approve or reject jobs that are waiting for this peer's approval."""
         request = {"job": job, "reject": reject, "comment": comment}
-        return self._post(f"/v1/workflows/{quote_segment(prefix)}/approval", request)
+        return self.post(f"/v1/workflows/{quote_segment(prefix)}/approval", request)
 
     def issue_run_link(self, run: str) -> RunLinkDocument:
         """Return the read-only link to a run. After a revocation, create a new one."""
@@ -236,7 +236,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def share_environment(self, name: str, repository: str) -> EnvironmentDocument:
         """Turn an environment's local rules into shared ones."""
-        return self._post(f"/v1/environments/{quote_segment(name)}/share?{urlencode({'repository': repository})}", {})
+        return self.post(f"/v1/environments/{quote_segment(name)}/share?{urlencode({'repository': repository})}", {})
 
     def remove_environment(self, name: str, repository: str, shared: bool | None = None) -> EnvironmentsDocument:
         """Remove an environment's rules and return the remaining environments."""
@@ -245,36 +245,36 @@ class Client(ExecutionCalls, TaskCalls):
 
     def invite(self, request: Mapping[str, object]) -> InviteDocument:
         """Create an invitation. `request` has the fields of `InviteBody` in coterie.api.bodies."""
-        return self._post("/v1/invites", request)
+        return self.post("/v1/invites", request)
 
     def remove_member(self, member: str, since: str, reason: str) -> RemovalDocument:
         """Remove a member, and invalidate its actions from the event or run `since` onward."""
         request = {"member": member, "since": since, "reason": reason}
-        return self._post("/v1/members/remove", request, REMOVAL_TIMEOUT_S)
+        return self.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S)
 
     def set_roles(self, member: str, roles: Sequence[str]) -> RolesDocument:
         """Replace a member's roles."""
-        return self._post("/v1/members/roles", {"member": member, "roles": list(roles)})
+        return self.post("/v1/members/roles", {"member": member, "roles": list(roles)})
 
     def replace_member(self, member: str, since: str = "", reason: str = "") -> ReplacementDocument:
         """Remove a member and create an invitation for its replacement."""
-        return self._post("/v1/members/replace", {"member": member, "since": since, "reason": reason})
+        return self.post("/v1/members/replace", {"member": member, "since": since, "reason": reason})
 
     def drain(self, member: str = "", *, on: bool = True, keep: bool = False) -> DrainDocument:
         """Start or stop draining a member. A draining member accepts no new work."""
-        return self._post("/v1/members/drain", {"member": member, "on": on, "keep": keep})
+        return self.post("/v1/members/drain", {"member": member, "on": on, "keep": keep})
 
     def get_drain_status(self, member: str = "") -> DrainDocument:
         """Return the work that a member is still running."""
-        return self._get("/v1/members/drain", member=member)
+        return self.get("/v1/members/drain", member=member)
 
     def make_recovery_key(self) -> RecoveryDocument:
         """Create a recovery key, an invitation for regaining admin access."""
-        return self._post("/v1/members/recovery", {})
+        return self.post("/v1/members/recovery", {})
 
     def set_successor(self, member: str) -> HeirDocument:
         """Make `member` the next-ranking admin after this machine."""
-        return self._post("/v1/members/heir", {"member": member})
+        return self.post("/v1/members/heir", {"member": member})
 
     def list_voters(self) -> VotersDocument:
         """Return the members that make results final and grant protected jobs."""
@@ -282,7 +282,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def set_voters(self, members: Sequence[str], force: bool = False) -> VotersDocument:
         """Choose the voters, or the default if `members` is empty. With `force`, no quorum is needed."""
-        return self._post("/v1/members/voters", {"voters": list(members), "force": force})
+        return self.post("/v1/members/voters", {"voters": list(members), "force": force})
 
     def describe_oidc(self) -> OidcDocument:
         """Return the issuer of OpenID Connect tokens, its public keys, and the documents that verifiers read."""
@@ -294,19 +294,19 @@ class Client(ExecutionCalls, TaskCalls):
 
     def enable_oidc(self, issuer: str = "") -> OidcDocument:
         """Make this machine a signer of OpenID Connect tokens. Without `issuer`, the coterie keeps its URL."""
-        return self._post("/v1/oidc/enable", {"issuer": issuer})
+        return self.post("/v1/oidc/enable", {"issuer": issuer})
 
     def rotate_oidc_key(self) -> OidcDocument:
         """Sign with this machine's next key, and publish another."""
-        return self._post("/v1/oidc/rotate", {})
+        return self.post("/v1/oidc/rotate", {})
 
     def disable_oidc(self) -> OidcDocument:
         """Delete this machine's signing keys."""
-        return self._post("/v1/oidc/disable", {})
+        return self.post("/v1/oidc/disable", {})
 
     def leave(self, reason: str) -> Document:
         """Leave the coterie (coterie.leaving/1)."""
-        return self._post("/v1/members/leave", {"reason": reason})
+        return self.post("/v1/members/leave", {"reason": reason})
 
     def list_values(self, kind: ValueKind) -> ValuesDocument:
         """Return the secrets or variables, both local and shared."""
@@ -326,7 +326,7 @@ class Client(ExecutionCalls, TaskCalls):
     def share_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValueDocument:
         """Turn a local secret or variable into a shared one."""
         query = urlencode({"environment": environment, "repository": repository})
-        return self._post(f"/v1/{kind}s/{quote_segment(name)}/share?{query}", {})
+        return self.post(f"/v1/{kind}s/{quote_segment(name)}/share?{query}", {})
 
     def remove_value(
         self, kind: ValueKind, name: str, environment: str, repository: str = "", shared: bool | None = None
@@ -337,19 +337,19 @@ class Client(ExecutionCalls, TaskCalls):
 
     def verify(self) -> VerifyDocument:
         """Rebuild the derived state from the stored events and compare it with the current state."""
-        return self._post("/v1/store/verify", {}, VERIFY_TIMEOUT_S)
+        return self.post("/v1/store/verify", {}, timeout_s=VERIFY_TIMEOUT_S)
 
     def open_dashboard(self) -> DashboardDocument:
         """Start the dashboard and return a single-use login URL."""
-        return self._post("/v1/dashboard", {})
+        return self.post("/v1/dashboard", {})
 
     def wait_for_dashboard_login(self, url: str) -> bool:
         """Wait a few seconds for a browser to open the login URL, and return whether one did."""
-        return bool(self._post("/v1/dashboard/entered", {"url": url})["entered"])
+        return bool(self.post("/v1/dashboard/entered", {"url": url})["entered"])
 
     def restart(self) -> Document:
         """Ask the daemon to shut down gracefully and start again (coterie.stopping/1)."""
-        return self._post("/v1/restart", {})
+        return self.post("/v1/restart", {})
 
     def settings_status(self) -> Document:
         """Return the settings that need a restart, and problems in the file (coterie.settings-status/1)."""
@@ -357,7 +357,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def stop(self) -> Document:
         """Ask the daemon to shut down gracefully (coterie.stopping/1)."""
-        return self._post("/v1/stop", {})
+        return self.post("/v1/stop", {})
 
     def events(self, run: str | None = None, within_s: float | None = None) -> Generator[tuple[str, Any]]:
         """Yield (event, document) for each change, indefinitely. With `run`, its current state comes first.
@@ -374,51 +374,51 @@ class Client(ExecutionCalls, TaskCalls):
 
     def registrations(self) -> RegistrationsDocument:
         """Return the registered workflows."""
-        return self._get("/v1/registrations")
+        return self.get("/v1/registrations")
 
     def register(self, request: Mapping[str, object]) -> RegistrationDocument:
         """Register a workflow."""
-        return self._post("/v1/registrations", request)
+        return self.post("/v1/registrations", request)
 
     def unregister(self, name: str) -> RegistrationsDocument:
         """Unregister a workflow and return the remaining registrations."""
-        return self._post("/v1/registrations/remove", {"name": name})
+        return self.post("/v1/registrations/remove", {"name": name})
 
     def trigger(self, request: Mapping[str, object]) -> OutcomesDocument:
         """Dispatch an event to all registered workflows."""
-        return self._post("/v1/triggers", request, GIT_TIMEOUT_S)
+        return self.post("/v1/triggers", request, timeout_s=GIT_TIMEOUT_S)
 
     def repositories(self, *, registered: bool = False) -> RepositoriesDocument:
         """Return the repositories of the coterie. `registered` adds those that have only registered workflows."""
-        return self._get("/v1/repositories?registered=true" if registered else "/v1/repositories")
+        return self.get("/v1/repositories?registered=true" if registered else "/v1/repositories")
 
     def add_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
         """Add a repository. `request` has the fields of `AddRepositoryBody` in coterie.api.bodies."""
-        return self._post("/v1/repositories/add", request, GIT_TIMEOUT_S)
+        return self.post("/v1/repositories/add", request, timeout_s=GIT_TIMEOUT_S)
 
     def migrate_repository(self, request: Mapping[str, object]) -> MigrationDocument:
         """Apply a step of a migration. `request` has the fields of `MigrateRepositoryBody` in coterie.api.bodies."""
-        return self._post("/v1/repositories/migrate", request, GIT_TIMEOUT_S)
+        return self.post("/v1/repositories/migrate", request, timeout_s=GIT_TIMEOUT_S)
 
     def remove_repository(self, repository: str, *, local: bool = False) -> RepositoriesDocument:
         """Remove a repository, or only this machine's access to it, and return the remaining ones."""
-        return self._post("/v1/repositories/delete", {"repository": repository, "local": local}, GIT_TIMEOUT_S)
+        return self.post("/v1/repositories/delete", {"repository": repository, "local": local}, timeout_s=GIT_TIMEOUT_S)
 
     def watch_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
         """Start watching a Git repository."""
-        return self._post("/v1/repositories", request, GIT_TIMEOUT_S)
+        return self.post("/v1/repositories", request, timeout_s=GIT_TIMEOUT_S)
 
     def unwatch_repository(self, directory: str) -> RepositoriesDocument:
         """Stop watching a Git repository and return the remaining ones."""
-        return self._post("/v1/repositories/remove", {"directory": directory})
+        return self.post("/v1/repositories/remove", {"directory": directory})
 
     def bootstrap_history(self) -> TriesDocument:
         """Return the recent peer discovery attempts, oldest first."""
-        return self._get("/v1/bootstrap")
+        return self.get("/v1/bootstrap")
 
     def bootstrap(self) -> TriesDocument:
         """Run a peer discovery round now and return its attempts."""
-        return self._post("/v1/bootstrap", {}, ROUND_TIMEOUT_S)
+        return self.post("/v1/bootstrap", {}, timeout_s=ROUND_TIMEOUT_S)
 
     def put_blob(self, file: Path) -> BlobDocument:
         """Store a file as a blob and return its description, including the CID."""
@@ -428,7 +428,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def remove_blob(self, cid: str) -> BlobDocument:
         """Remove a blob that was added with `put_blob`."""
-        return self._post("/v1/blobs/remove", {"cid": cid})
+        return self.post("/v1/blobs/remove", {"cid": cid})
 
     def disk(self) -> DiskDocument:
         """Return a breakdown of disk usage on this machine."""
@@ -436,11 +436,11 @@ class Client(ExecutionCalls, TaskCalls):
 
     def free_disk(self, bytes_to_free: int, dry_run: bool) -> FreedDocument:
         """Free disk space now or, with `dry_run`, report what would be deleted."""
-        return self._post("/v1/disk/free", {"bytes": bytes_to_free, "try_only": dry_run}, DISK_TIMEOUT_S)
+        return self.post("/v1/disk/free", {"bytes": bytes_to_free, "try_only": dry_run}, timeout_s=DISK_TIMEOUT_S)
 
     def pin_run(self, prefix: str, keep: bool) -> KeptRunDocument:
         """Pin or unpin a run's data on all members."""
-        return self._post(f"/v1/workflows/{quote_segment(prefix)}/keep", {"keep": keep})
+        return self.post(f"/v1/workflows/{quote_segment(prefix)}/keep", {"keep": keep})
 
     @contextmanager
     def blob(self, cid: str, source: str | None) -> Generator[tuple[int, Iterator[bytes]]]:

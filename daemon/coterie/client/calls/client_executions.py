@@ -25,18 +25,18 @@ class ExecutionCalls(Connection):
 
     def execute(self, request: Mapping[str, object]) -> ExecutionDocument:
         """Submit an execution. `request` has the keys document, inputs, key, priority and source."""
-        return self._post("/v1/executions", request)
+        return self.post("/v1/executions", request)
 
     def executions(self, limit: int, workflow: str | None = None) -> list[ExecutionDocument]:
         """Return up to `limit` executions, newest first."""
-        return self._get("/v1/executions", limit=limit, workflow=workflow)["executions"]
+        return self.get("/v1/executions", limit=limit, workflow=workflow)["executions"]
 
     def execution(self, name: str) -> ExecutionDocument:
-        return self._get(_build_path(name))
+        return self.get(_build_path(name))
 
     def steps(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> ExecutionStepsDocument:
         """Return a page of `steps` from position `start`. `next` is the start of the next page, or None."""
-        return self._get(f"{_build_path(name)}/steps", start=start, limit=limit)
+        return self.get(f"{_build_path(name)}/steps", start=start, limit=limit)
 
     def all_steps(self, name: str) -> Generator[ExecutionStepDocument]:
         """Yield every step, fetching one page at a time."""
@@ -48,7 +48,7 @@ class ExecutionCalls(Connection):
 
     def result(self, name: str, step: str) -> Any:
         """Return the result of a step. Raise RequestRejected (not-found) if it has not completed."""
-        return self._get(f"{_build_path(name)}/steps/{quote_segment(step)}/result")["result"]
+        return self.get(f"{_build_path(name)}/steps/{quote_segment(step)}/result")["result"]
 
     def step_log(self, name: str, step: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """Stream a step's log. With `follow`, continue until the step ends, reconnecting after idle timeouts."""
@@ -56,15 +56,15 @@ class ExecutionCalls(Connection):
 
     def execution_metrics(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> MetricsDocument:
         """Return durations, wait times, retries and parallel efficiency. `by_step` is paginated."""
-        return self._get(f"{_build_path(name)}/metrics", start=start, limit=limit)
+        return self.get(f"{_build_path(name)}/metrics", start=start, limit=limit)
 
     def explain(self, name: str, step: str | None = None) -> ExplanationDocument:
         """Explain the states of steps. Each entry of `steps` has step, state, attempt, why and history."""
-        return self._get(f"{_build_path(name)}/explain", step=step)
+        return self.get(f"{_build_path(name)}/explain", step=step)
 
     def timeline(self, name: str, start: int = 0) -> Document:
         """Return a page of the times at which each step attempt became ready, started and finished."""
-        return self._get(f"{_build_path(name)}/timeline", format="json", start=start)
+        return self.get(f"{_build_path(name)}/timeline", format="json", start=start)
 
     def timeline_text(self, name: str, format: str, columns: int | None = None) -> str:
         """Render the timeline as `text` (at most `columns` wide) or `svg`."""
@@ -88,16 +88,16 @@ class ExecutionCalls(Connection):
 
         Return the updated execution or, for rerun, the new one.
         """
-        return self._post(f"{_build_path(name)}/{verb}", body or {}, END_TIMEOUT_S)
+        return self.post(f"{_build_path(name)}/{verb}", body or {}, timeout_s=END_TIMEOUT_S)
 
     def execution_plan(self, workflow: str) -> Document:
         """Return the plan of a workflow's latest execution (coterie.execution-plan/1)."""
-        return self._get(f"/v1/workflows/{quote_segment(workflow)}/execution-plan")
+        return self.get(f"/v1/workflows/{quote_segment(workflow)}/execution-plan")
 
     def validate_dependencies(self, workflow: str, document: Mapping[str, object] | None = None) -> Document:
         """Validate `document` or, if it is None, the workflow with that ID (coterie.validation/1)."""
         body = {} if document is None else {"document": document}
-        return self._post(f"/v1/workflows/{quote_segment(workflow)}/validate-dependencies", body)
+        return self.post(f"/v1/workflows/{quote_segment(workflow)}/validate-dependencies", body)
 
 
 def _build_path(name: str) -> str:

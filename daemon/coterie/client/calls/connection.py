@@ -25,6 +25,7 @@ from coterie_protocols.errors import TryLater, UserError
 
 Document = dict[str, Any]
 """A JSON object of any shape. The responses that clients read have types in `coterie.formats.documents`."""
+Body = Mapping[str, object]
 
 REQUEST_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10
@@ -32,6 +33,7 @@ STREAM_TIMEOUT_S = 45.0  # three heartbeats of /v1/events
 TIMEOUT_S_MIN = 0.001  # 0 would make the socket non-blocking
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
+_JSON_HEADERS = {"Content-Type": "application/json"}
 _RUN_AS_OWNER_HINT = "run the command as the daemon's user or as root"
 
 
@@ -108,6 +110,29 @@ class Connection:
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
         self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
 
+    def get(self, path: str, /, *, timeout_s: float = REQUEST_TIMEOUT_S, **query: object) -> Any:
+        """Return the JSON document of a route. Annotate the result with the document type of the route's view.
+
+        Pass each variable segment of `path` through `quote_segment`. Query parameters that are None are omitted.
+        """
+        return self._call("GET", add_query(path, query), timeout_s=timeout_s)
+
+    def post(
+        self, path: str, body: Body | None = None, /, *, timeout_s: float = REQUEST_TIMEOUT_S, **query: object
+    ) -> Any:
+        """Like `get`, with a JSON body, which is an empty object by default."""
+        return self._call("POST", add_query(path, query), json.dumps(body or {}).encode(), _JSON_HEADERS, timeout_s)
+
+    def put(self, path: str, body: Body | None = None, /, **query: object) -> Any:
+        """Like `get`, with an optional JSON body."""
+        if body is None:
+            return self._call("PUT", add_query(path, query))
+        return self._call("PUT", add_query(path, query), json.dumps(body).encode(), _JSON_HEADERS)
+
+    def delete(self, path: str, /, **query: object) -> Any:
+        """Like `get`."""
+        return self._call("DELETE", add_query(path, query))
+
     def open_tunnel(self, target: str) -> tuple[socket.socket, str]:
         """Send a CONNECT request, and return a socket that leads to its target. The caller closes it.
 
@@ -116,13 +141,6 @@ class Connection:
         with self._request("CONNECT", target) as response:
             assert response.channel is not None
             return response.channel.dup(), response.getheader("coterie-relay-limit", "")
-
-    def _get(self, target: str, **query: object) -> Any:
-        return self._call("GET", add_query(target, query))
-
-    def _post(self, target: str, document: Mapping[str, object], timeout_s: float = REQUEST_TIMEOUT_S) -> Any:
-        body = json.dumps(document).encode()
-        return self._call("POST", target, body, {"Content-Type": "application/json"}, timeout_s)
 
     def _get_text(self, target: str, **query: object) -> str:
         """Return a response body as text."""
