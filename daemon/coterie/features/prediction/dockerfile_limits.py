@@ -4,12 +4,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from coterie.actions.runner.containers.podman_limits import CONFIRMED_BUILD_LIMITS, NO_HEREDOCS
 from coterie.actions.runner.job_helpers.buildx.instructions import parse_instructions
 from coterie.features.prediction.obstacle import Obstacle
 
-_HEREDOC_PODMAN: Final = (4, 8)
-_UNTESTED_PODMAN: Final = (4, 4)
-"""From this version on, a limit without a known fix is reported only as possible."""
 _SYMBOLIC_MODE: Final = re.compile(rb"""--chmod=["']?[ugoa]*[-+=]""")
 _WRITABLE_MOUNT: Final = re.compile(rb" --mount=(?!\S*type=(?:cache|tmpfs))\S*,(?:rw|readwrite)(?:=true)?(?![^,\s])")
 _MODIFIER: Final = re.compile(rb"(?<!\\)\$\{\w+(?:[-+?#%/]|:\?)")
@@ -20,11 +18,10 @@ def find_dockerfile_limits(content: bytes, version: tuple[int, ...]) -> Iterator
     """`version` is Podman's, or empty if Podman does not work."""
     if not version:
         return
-    instructions, is_untested = parse_instructions(content), version >= _UNTESTED_PODMAN
-    if version < _HEREDOC_PODMAN and any(item.heredocs for item in instructions):
-        yield Obstacle(
-            "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
-        )
+    instructions, is_untested = parse_instructions(content), not CONFIRMED_BUILD_LIMITS.affects(version)
+    if NO_HEREDOCS.affects(version) and any(item.heredocs for item in instructions):
+        problem = "a Dockerfile has here-documents, which this Podman lacks"
+        yield Obstacle("tool", problem, f"install {NO_HEREDOCS.requirement}")
     if any(_SYMBOLIC_MODE.search(item.flags) for item in instructions):
         problem = "a Dockerfile has a symbolic --chmod, which this Podman lacks"
         yield Obstacle("tool", problem, "use an octal mode, such as --chmod=755", is_untested)

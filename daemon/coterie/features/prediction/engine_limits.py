@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
+from coterie.actions.runner.containers import podman_limits
 from coterie.actions.runner.images.images import list_base_images
 from coterie.actions.runner.job_helpers.buildx.dockerfile import list_flags
 from coterie.actions.runner.job_helpers.buildx.instructions import parse_instructions
@@ -33,14 +34,13 @@ _UNMATCHED_FILTER: Final = re.compile(r"(?:--filter=)?(?:name=\^/(?!\?).*|ancest
 _INSTALL_EMULATORS: Final = "apt install qemu-user-static"
 _PLATFORM: Final = re.compile(r" --platform[ =](\S+)")
 _NEWER_FLAGS: Final = (
-    ("RUN --network", rb"RUN --network=", (4, 5)),
-    ("--checksum", rb"ADD --checksum=", (4, 8)),
-    ("--start-interval", rb"HEALTHCHECK --start-interval=", (5, 2)),
-    ("--exclude", rb"(?:COPY|ADD) --exclude=", (5, 3)),
-    ("--parents", rb"COPY --parents\b", (5, 5)),
-    ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", (6, 0)),
+    ("RUN --network", rb"RUN --network=", podman_limits.NO_RUN_NETWORK),
+    ("--checksum", rb"ADD --checksum=", podman_limits.NO_CHECKSUM),
+    ("--start-interval", rb"HEALTHCHECK --start-interval=", podman_limits.NO_START_INTERVAL),
+    ("--exclude", rb"(?:COPY|ADD) --exclude=", podman_limits.NO_EXCLUDE),
+    ("--parents", rb"COPY --parents\b", podman_limits.NO_PARENTS),
+    ("a secret mount with `env`", rb"RUN --mount.*[=,]env=", podman_limits.NO_SECRET_ENV),
 )
-"""Flags in Dockerfiles, with the first Podman that has each. Source: Buildah's CHANGELOG.md."""
 _BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_inline", "privileged")
 _BUILDKIT_FLAG: Final = re.compile(rb"RUN --|(?:COPY|ADD) --(?!from=|chown=)")
 _NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
@@ -78,7 +78,8 @@ def find_engine_limits(
         for name in filter(words.__contains__, _RESERVED_NETWORKS):
             yield Obstacle("tool", f"Podman reserves the network name {name}", "give the network another name")
     elif words[:1] in (("ps",), ("ls",)):
-        if any(map(_UNMATCHED_FILTER.fullmatch, words)) and () < machine.podman_version < (4, 4):
+        has_filter = any(map(_UNMATCHED_FILTER.fullmatch, words))
+        if has_filter and podman_limits.UNMATCHED_FILTERS.affects(machine.podman_version):
             problem = "a filter of docker ps matches nothing with this Podman"
             yield Obstacle("tool", problem, "filter by a label, or by name=^NAME$", is_conditional=True)
     elif words[:1] == ("inspect",):
@@ -112,7 +113,7 @@ def _inspect_format(command: str, machine: Machine) -> Iterator[Obstacle]:
     if ".IPAddress" in command:
         problem = "only containers can reach a container at its IP address"
         yield Obstacle("sandbox", problem, "for steps, publish its port and use localhost", is_conditional=True)
-    if ".RepoDigests" in command and () < machine.podman_version < (4, 4):
+    if ".RepoDigests" in command and podman_limits.MISSING_REPO_DIGEST.affects(machine.podman_version):
         problem = "RepoDigests lacks the registry's digest after a push with this Podman"
         yield Obstacle("tool", problem, "use the digest that the push prints", is_conditional=True)
 
@@ -193,9 +194,9 @@ def _inspect_dockerfile(dockerfile: str, platforms: Sequence[str], machine: Mach
     for image in list_base_images(dockerfile):
         yield from inspect_image(image, is_conditional=True)  # the stage may be unused
     instructions, flags = parse_instructions(content), list_flags(content)
-    for name, pattern, version in _NEWER_FLAGS:
-        if any(re.match(pattern, flag) for flag in flags) and () < machine.podman_version < version:
-            fix = f"avoid {name}, or install Podman {version[0]}.{version[1]} or later"
+    for name, pattern, limit in _NEWER_FLAGS:
+        if any(re.match(pattern, flag) for flag in flags) and limit.affects(machine.podman_version):
+            fix = f"avoid {name}, or install {limit.requirement}"
             yield Obstacle("tool", f"a Dockerfile has {name}, which this Podman lacks", fix)
     if any(item.name == b"RUN" for item in instructions) and (missing := _list_missing_emulators(platforms, machine)):
         # A Dockerfile that cross-compiles runs its commands on the machine's own platform.

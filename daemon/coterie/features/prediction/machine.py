@@ -1,7 +1,6 @@
 """What this machine provides to the steps of a job. Each fact is probed on first use, because some are slow."""
 
 import os
-import re
 import shutil
 import subprocess
 import tempfile
@@ -16,6 +15,7 @@ from coterie.actions.runner.containers.docker_client import has_plugin
 from coterie.actions.runner.containers.engine import Engine, EngineChoice, NoEngine, find_engine
 from coterie.actions.runner.containers.job_engine import HELPER_DIRS, find_job_engine
 from coterie.actions.runner.containers.platforms import list_platforms
+from coterie.actions.runner.containers.podman_limits import parse_podman_version
 from coterie.actions.runner.containers.rules import ContainerRules
 from coterie.actions.runner.job_helpers.as_root import list_installed_packages
 from coterie.actions.runner.job_helpers.services.installed import find_missing_package
@@ -100,7 +100,7 @@ class Machine:
     def podman_version(self) -> tuple[int, ...]:
         """Empty if Podman does not work, or does not answer in time."""
         engine = self.probe_engine("podman")
-        return () if isinstance(engine, NoEngine) else tuple(map(int, re.findall(r"\d+", engine.version)))
+        return () if isinstance(engine, NoEngine) else parse_podman_version(engine.version)
 
     @cached_property
     def has_container_init(self) -> bool:

@@ -14,6 +14,7 @@ import trio
 
 from coterie.actions.runner.containers.engines import ACTION_LABEL
 from coterie.actions.runner.containers.factory import ContainerFactory
+from coterie.actions.runner.containers.podman_limits import UNCONFINED_BUILDS, parse_podman_version
 from coterie.actions.runner.containers.spec import ContainerSpec
 from coterie.actions.runner.images.images import list_base_images
 from coterie.actions.runner.steps.step_use import JobStepFailed
@@ -28,8 +29,6 @@ _IGNORE_SUFFIXES: Final = (".dockerignore", ".containerignore")
 _PREPROCESSED_SUFFIX: Final = ".in"
 """Podman passes a Dockerfile with this suffix through `cpp`, whose `#include` reads any file."""
 _SYSTEM_POLICY: Final = Path("/etc/containers/policy.json")
-_CONFINED_BUILDS_PODMAN: Final = (5, 3, 2)
-"""In earlier versions, `RUN --mount` reaches any file of Podman's user: CVE-2024-1753, 2024-9675 and 2024-11218."""
 _PULL_DENIED: Final = re.compile(
     r"unauthorized|denied:|pull access denied|authentication|basic auth|toomanyrequests", re.I
 )
@@ -84,11 +83,11 @@ async def _build_on_machine(
 ) -> tuple[Exit, str]:
     client, options = factory.client, factory.rules.get_build_options()
     if client.engine.is_podman and factory.rules.level != "host":
-        if tuple(map(int, re.findall(r"\d+", client.engine.version))) < _CONFINED_BUILDS_PODMAN:
+        if UNCONFINED_BUILDS.may_affect(parse_podman_version(client.engine.version)):
             own_engine = f", give jobs their own engine ({remedy})" if remedy else ""
             raise JobStepFailed(
                 f"{client.engine} would let the Dockerfile read and change files outside the job's sandbox. Install "
-                f"Podman {'.'.join(map(str, _CONFINED_BUILDS_PODMAN))} or later{own_engine}, or set `isolation: host`"
+                f"{UNCONFINED_BUILDS.requirement}{own_engine}, or set `isolation: host`"
             )
         write_image_policy(policy := client.allocate_path("policy"), client.engine.image_store)
         options += ["--signature-policy", str(policy)]

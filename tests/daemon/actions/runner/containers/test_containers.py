@@ -12,6 +12,7 @@ import trio
 
 from coterie.actions.runner.containers.engine import Engine
 from coterie.actions.runner.containers.factory import build_env_options
+from coterie.actions.runner.containers.podman_limits import Limit
 from coterie.actions.runner.jobs.package_mirrors import PackageMirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.steps.step_use import JobStepFailed
@@ -271,7 +272,7 @@ async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(
     tmp_path: Path, engine: Engine, level: Level, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At `landlock`, the machine's Podman builds, which Coterie allows only for later versions than this may be."""
-    monkeypatch.setattr("coterie.actions.runner.images.builds._CONFINED_BUILDS_PODMAN", ())
+    monkeypatch.setattr("coterie.actions.runner.images.builds.UNCONFINED_BUILDS", Limit(()))
     hidden = tmp_path / "hidden"
     hidden.mkdir(mode=0o700)
     (hidden / "key").write_text("RUN echo hidden-$((40 + 2))\n")

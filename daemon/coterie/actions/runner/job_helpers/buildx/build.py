@@ -16,17 +16,13 @@ from tempfile import TemporaryDirectory
 from typing import Final
 from uuid import uuid4
 
+from coterie.actions.runner.containers import podman_limits
 from coterie.actions.runner.containers.platforms import NATIVE_PLATFORM
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.buildx.cache_keys import (
-    MOUNT_AWARE_PODMAN,
-    add_cache_keys,
-    add_mount_keys,
-    remove_cache_keys,
-)
+from coterie.actions.runner.job_helpers.buildx.cache_keys import add_cache_keys, add_mount_keys, remove_cache_keys
 from coterie.actions.runner.job_helpers.buildx.dockerfile import adapt_dockerfile, list_flags
 from coterie.actions.runner.job_helpers.buildx.instructions import format_instructions, parse_instructions
-from coterie.actions.runner.job_helpers.buildx.mount_targets import FIXED_PODMAN, install_runtime
+from coterie.actions.runner.job_helpers.buildx.mount_targets import install_runtime
 from coterie.actions.runner.job_helpers.buildx.optional_sources import remove_empty_sources
 from coterie.actions.runner.job_helpers.buildx.options import BuildOptions, Export, parse_options
 from coterie.actions.runner.job_helpers.buildx.stages import (
@@ -44,7 +40,10 @@ _CHUNK_BYTES: Final = 1024 * 1024
 _URL: Final = re.compile(r"(?:https?|git|ssh)://|git@")
 _HINTS: Final = (
     (rb"exec format error", "RUN needs an emulator for this platform: install qemu-user-static on this machine"),
-    (rb"STEP \d+/\d+: \w+ [^\n]*<<-?[\"']?\w", "here-documents in a Dockerfile need Podman 4.8 or later"),
+    (
+        rb"STEP \d+/\d+: \w+ [^\n]*<<-?[\"']?\w",
+        f"here-documents in a Dockerfile need {podman_limits.NO_HEREDOCS.requirement}",
+    ),
 )
 
 
@@ -76,7 +75,7 @@ class _Podman:
         return process.stdout.strip()
 
     def query_version(self) -> tuple[int, ...]:
-        return tuple(map(int, re.findall(r"\d+", self.query("--version"))))
+        return podman_limits.parse_podman_version(self.query("--version"))
 
 
 def run(arguments: list[str], git_dir: str) -> dict[str, str]:
@@ -154,12 +153,12 @@ def _prepare_source(podman: _Podman, options: BuildOptions, directory: Path) -> 
     has_labels = any(option.startswith("--label=") for option in options.podman_options)
     has_mounts = any(flag.startswith(b"RUN --mount=") for flag in list_flags(content))
     version = podman.query_version() if has_mounts else ()
-    marks_targets = () < version < FIXED_PODMAN
+    marks_targets = podman_limits.DELETED_MOUNT_TARGETS.affects(version)
     content, target = adapt_dockerfile(content, options.target, has_labels=has_labels, marks_targets=marks_targets)
     ignore_file = next(filter(os.path.isfile, (f"{file}.dockerignore", os.path.join(context, ".dockerignore"))), "")
     ignored = Path(ignore_file).read_text(encoding="utf-8-sig", errors="replace") if ignore_file else ""
     instructions = list(remove_empty_sources(parse_instructions(content), context, ignored))
-    if () < version < MOUNT_AWARE_PODMAN:
+    if podman_limits.STALE_BIND_MOUNTS.affects(version):
         instructions = list(add_mount_keys(instructions, context, ignored))
     build_args = _read_build_args(options)
 
@@ -240,8 +239,9 @@ def _resolve_gateway(podman: _Podman, options: BuildOptions) -> Iterator[str]:
     """Yield Podman's options, with an address for `host-gateway`, which Podman 4.3 rejects in a build."""
     address = "127.0.0.1" if "--network=host" in options.podman_options else JOB_ADDRESS
     for option in options.podman_options:
-        host = re.fullmatch(r"(--add-host=.*:)host-gateway", option)
-        yield host[1] + address if host and podman.query_version() < (5,) else option
+        is_gateway = re.fullmatch(r"--add-host=.*:host-gateway", option)
+        is_rejected = is_gateway and podman_limits.REJECTED_HOST_GATEWAY.may_affect(podman.query_version())
+        yield option.removesuffix("host-gateway") + address if is_rejected else option
 
 
 def _export(podman: _Podman, export: Export, id_: str, tags: Sequence[str]) -> None:

@@ -17,8 +17,6 @@ from coterie.actions.runner.job_helpers.buildx.instructions import WORD, Instruc
 from coterie.actions.runner.job_helpers.buildx.optional_sources import is_ignored, parse_ignore_rules
 from coterie.actions.runner.job_helpers.buildx.stages import describe_platforms
 
-MOUNT_AWARE_PODMAN: Final = (5, 8)
-"""The oldest version that is known to compare the files of a bind mount."""
 _BIND_MOUNT: Final = re.compile(rb"--mount=(?!\S*type=(?:cache|secret|ssh|tmpfs))\S+")
 _PLAIN_SOURCE: Final = re.compile(rb"[=,](?:source|src)=([\w./-]+)(?:,|$)")
 _TARGET: Final = re.compile(rb"\b(?:target|dst|destination)=")

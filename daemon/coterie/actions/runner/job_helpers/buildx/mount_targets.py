@@ -1,4 +1,4 @@
-"""Manages the targets of `RUN --mount` for Podman before 4.6, as a wrapper of the OCI runtime.
+"""Manages the targets of `RUN --mount` for a Podman with DELETED_MOUNT_TARGETS, as a wrapper of the OCI runtime.
 
 That Podman deletes each target after the instruction, even if the image had files there, and 4.3 also rejects relative
 targets. It therefore gets targets that start with PREFIX, and the wrapper puts the real ones into the runtime's bundle.
@@ -13,7 +13,6 @@ import sys
 from pathlib import Path
 from typing import Final
 
-FIXED_PODMAN: Final = (4, 6)
 PREFIX: Final = "/.mount-target-"
 _CONFIG: Final = Path("config.json")
 _NEW_TARGETS: Final = Path("new-targets.json")

@@ -2,12 +2,10 @@
 
 import json
 import re
-from typing import Any, Final
+from typing import Any
 
+from coterie.actions.runner.containers.podman_limits import SPLIT_HEALTH_CHECKS
 from coterie.actions.runner.job_helpers.engine.podman_api import PodmanApi
-
-_WHOLE_ARGUMENTS_PODMAN: Final = (5, 8)
-"""Earlier versions join the words of a health check, and split the result at spaces unless it is JSON."""
 
 
 def correct_settings(body: bytes, api: PodmanApi) -> bytes:
@@ -42,7 +40,7 @@ def _hide_tmpfs_options(text: str) -> str:
 
 def _correct_health_check(check: dict[str, Any], api: PodmanApi) -> None:
     kind, *words = check.get("Test") or [""]
-    if kind == "CMD" and " ".join(words).split() != words and api.read_version() < _WHOLE_ARGUMENTS_PODMAN:
+    if kind == "CMD" and " ".join(words).split() != words and SPLIT_HEALTH_CHECKS.may_affect(api.read_version()):
         check["Test"] = [json.dumps(words)]
 
 

@@ -1,7 +1,6 @@
 """Queries Podman's service through its socket."""
 
 import json
-import re
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import closing
@@ -10,6 +9,8 @@ from http import HTTPStatus
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any, Final
 from urllib.parse import urlencode
+
+from coterie.actions.runner.containers.podman_limits import parse_podman_version
 
 _PREFIX: Final = "/v4.0.0/libpod"
 
@@ -48,7 +49,7 @@ class PodmanApi:
 
     def read_version(self) -> tuple[int, ...]:
         with closing(self._request("/_ping")) as response:
-            return tuple(map(int, re.findall(r"\d+", response.headers["Libpod-API-Version"])))
+            return parse_podman_version(response.headers["Libpod-API-Version"])
 
     def remove_image(self, path: str) -> list[dict[str, str]] | None:
         """Remove the image at a `path` of Docker's API. Return what was removed, or None on failure.
