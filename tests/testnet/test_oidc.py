@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.admin.doctor_workflows import check_workflows
+from coterie.features.prediction.doctor import check_workflows
 from coterie.settings.settings import Settings
 from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree

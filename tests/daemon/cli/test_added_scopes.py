@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.admin.doctor_workflows import check_workflows
 from coterie.client.calls.client import find_client
 from coterie.cluster.secrets.value_store import ValueStores
+from coterie.features.prediction.doctor import check_workflows
 from coterie.settings.settings import Settings
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import PEER, FakeDaemon, serve_fake_daemon

@@ -13,13 +13,13 @@ from coterie.actions.runner.output.step_records import StepResult
 from coterie.actions.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.actions.runner.runs.workflow_run import WorkflowRun
 from coterie.app.local.execute import build_run_work
+from coterie.app.local.obstacle import Obstacle
 from coterie.app.local.preparation import PreparedRun
 from coterie.app.local.request import RunRequest
 from coterie.app.local.resume import ReusableOutcomes
 from coterie.app.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.app.local.store.run_file import SavedRun
 from coterie.features.prediction.machine import Machine, get_search_path
-from coterie.features.prediction.obstacle import Obstacle
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.node.ports.tasks import LogWriter
 from coterie_protocols.workflow.expressions import (

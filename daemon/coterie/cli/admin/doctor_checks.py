@@ -24,9 +24,9 @@ from coterie.cli.admin.doctor_machine import (
     check_runner_programs,
     check_toolchains,
 )
-from coterie.cli.admin.doctor_workflows import check_workflows
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
+from coterie.features.prediction.doctor import check_workflows
 from coterie.formats.documents import MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
 from coterie.settings.settings import Settings, load_settings

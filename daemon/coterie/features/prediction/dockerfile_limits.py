@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie.actions.runner.containers.podman_limits import CONFIRMED_BUILD_LIMITS, NO_HEREDOCS
 from coterie.actions.runner.job_helpers.buildx.instructions import parse_instructions
-from coterie.features.prediction.obstacle import Obstacle
+from coterie.app.local.obstacle import Obstacle
 
 _SYMBOLIC_MODE: Final = re.compile(rb"""--chmod=["']?[ugoa]*[-+=]""")
 _WRITABLE_MOUNT: Final = re.compile(rb" --mount=(?!\S*type=(?:cache|tmpfs))\S*,(?:rw|readwrite)(?:=true)?(?![^,\s])")

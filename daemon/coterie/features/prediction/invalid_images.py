@@ -7,8 +7,8 @@ from typing import Final
 
 from coterie.actions.runner.built_in.docker_lists import parse_items
 from coterie.actions.runner.images.image_names import IMAGE_NAME_HINT, is_valid_image_name
+from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.job_steps import ReachableStep
-from coterie.features.prediction.obstacle import Obstacle
 from coterie_protocols.workflow.syntax.action_reference import ImageAction, read_reference
 
 _PLACEHOLDER: Final = re.compile(r"[$`{%]|^[@_]$")

@@ -8,12 +8,12 @@ from typing import Final
 
 from coterie.actions.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.actions.runner.containers.engine import NoEngine, SlowEngine
+from coterie.app.local.obstacle import Conflict, Obstacle
 from coterie.features.prediction.engine_limits import find_container_limits
 from coterie.features.prediction.invalid_images import inspect_action_images, inspect_image
 from coterie.features.prediction.job_steps import ReachableStep, build_known_values, list_steps
 from coterie.features.prediction.known_values import UNKNOWN, KnownValues
 from coterie.features.prediction.machine import Machine
-from coterie.features.prediction.obstacle import Conflict, Obstacle
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_publish_options
 from coterie.features.prediction.step_obstacles import StepInspector
 from coterie.forge.events.served_events import ALL_SERVED_EVENTS, list_unserved

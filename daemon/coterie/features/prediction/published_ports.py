@@ -6,9 +6,9 @@ import socket
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from coterie.app.local.obstacle import Conflict, Obstacle
 from coterie.features.prediction.compose_builds import list_compose_services, list_texts
 from coterie.features.prediction.machine import Machine
-from coterie.features.prediction.obstacle import Conflict, Obstacle
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles
 from coterie.formats.hosts import PORT_MAX
 

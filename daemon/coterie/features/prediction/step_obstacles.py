@@ -11,12 +11,12 @@ from coterie.actions.runner.built_in.docker_build import DEFAULT_CONTEXT
 from coterie.actions.runner.containers.engine import SlowEngine
 from coterie.actions.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
 from coterie.actions.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
+from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
 from coterie.features.prediction.engine_limits import find_engine_limits, needs_buildkit
 from coterie.features.prediction.invalid_images import inspect_command_images
 from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.machine import Machine
-from coterie.features.prediction.obstacle import Obstacle
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_published_ports
 

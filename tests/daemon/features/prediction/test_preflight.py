@@ -10,7 +10,7 @@ import pytest
 
 from coterie.actions.runner.containers.job_engine import HELPER_DIRS
 from coterie.cli.admin.doctor_machine import check_container_engine
-from coterie.cli.admin.doctor_workflows import check_workflows
+from coterie.features.prediction.doctor import check_workflows
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
 from support.container_engine import require_container_engine
@@ -47,7 +47,7 @@ def workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "none")
-    for module in ("coterie.app.local.dry_run", "coterie.cli.admin.doctor_workflows"):
+    for module in ("coterie.app.local.dry_run", "coterie.features.prediction.doctor"):
         monkeypatch.setattr(f"{module}.get_search_path", lambda _: str(tmp_path))
     return file
 
