@@ -4,7 +4,7 @@ A feature is a package whose `__init__.py` defines `FEATURE`. Every command impo
 code in strings instead of importing it. The rest of the daemon imports only this module and `host.py`.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -40,6 +40,12 @@ class Feature(NamedTuple):
     install: str = ""
     """A function that takes a `FeatureHost`, and that the daemon calls once while it starts."""
     commands: tuple[Command, ...] = ()
+    machine_check: str = ""
+    """A function that takes the `Settings` and returns a `Check` of `coterie doctor` for this machine."""
+    workflow_checks: str = ""
+    """A function that also takes a `Client` or None, and yields `Check`s for the workflows in the current directory."""
+    obstacles: str = ""
+    """A function that takes a finished `DryRun` and returns its `Obstacle`s."""
 
 
 def iter_features() -> Iterator[tuple[str, Feature]]:
@@ -59,6 +65,11 @@ def list_feature_commands(group: str) -> list[Command]:
         for command in feature.commands
         if command.group == group
     ]
+
+
+def load_entries(select: Callable[[Feature], str]) -> list[Any]:
+    """Import an entry of each feature that has it."""
+    return [load_target(f"{package}.{select(feature)}") for package, feature in iter_features() if select(feature)]
 
 
 def load_target(target: str) -> Any:

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
-from pathlib import Path
 from typing import Any, Final
 
 from coterie.actions.runner.jobs.contexts import build_needs_context
@@ -15,23 +14,15 @@ from coterie.actions.runner.runs.workflow_run import WorkflowRun
 from coterie.app.local.execute import build_run_work
 from coterie.app.local.obstacle import Obstacle
 from coterie.app.local.preparation import PreparedRun
-from coterie.app.local.request import RunRequest
 from coterie.app.local.resume import ReusableOutcomes
 from coterie.app.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.app.local.store.run_file import SavedRun
-from coterie.features.prediction.machine import Machine, get_search_path
-from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
+from coterie.features import load_entries
 from coterie.node.ports.tasks import LogWriter
-from coterie_protocols.workflow.expressions import (
-    find_contexts,
-    has_status_function,
-    parse_expression,
-    to_condition_source,
-)
+from coterie_protocols.workflow.expressions import has_status_function, parse_expression, to_condition_source
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.planning.deferred_jobs import expand_job
 from coterie_protocols.workflow.planning.pending_values import PENDING, hide_pending, reads_pending
-from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
 
 SCHEMA: Final = "coterie.dry-run/1"
 
@@ -53,16 +44,9 @@ def forecast_run(prepared: PreparedRun, run: SavedRun) -> tuple[list[JobForecast
 
     Jobs of a called workflow follow their caller.
     """
-    dry_run = _DryRun(prepared, run)
-    return dry_run.forecast(), dry_run.find_obstacles(run.request)
-
-
-def _needs_rejected_job(job: MatrixJob) -> bool:
-    """Return whether a dependency holds back a job. In a dry run, only a job that lacks a label is cancelled."""
-    ancestors = job.workflow.get_ancestor_results(job.planned).values()
-    source = to_condition_source(job.planned.if_ or "")
-    awaits_needs = not source or "needs" in find_contexts(parse_expression(source))
-    return awaits_needs and any(ancestor.result == "cancelled" for ancestor in ancestors)
+    dry_run = DryRun(prepared, run)
+    jobs, inspectors = dry_run.forecast(), load_entries(lambda feature: feature.obstacles)
+    return jobs, [obstacle for inspect in inspectors for obstacle in inspect(dry_run)]
 
 
 class _NullObserver:
@@ -77,12 +61,14 @@ class _NullObserver:
     def on_job_finished(self, job: MatrixJob) -> None: ...
 
 
-class _DryRun(WorkflowRun):
+class DryRun(WorkflowRun):
+    """A run whose jobs succeed without starting."""
+
     def __init__(self, prepared: PreparedRun, run: SavedRun) -> None:
         jobs = JobRunner(run.directory, RunnerSettings(jobs_max=1))
-        self._settings = load_standalone_settings()
-        self._labels = LocalLabels(run.request.labels, self._settings.containers, run.request.as_act)
-        work = replace(build_run_work(prepared, run, None, self._labels), competes=self._is_certain)
+        self.request, self.settings = run.request, load_standalone_settings()
+        self.labels = LocalLabels(run.request.labels, self.settings.containers, run.request.as_act)
+        work = replace(build_run_work(prepared, run, None, self.labels), competes=self._is_certain)
         super().__init__(work, jobs, _NullObserver())
         self._pending: set[str] = set()
         """The keys of the jobs whose outputs are unknown."""
@@ -98,30 +84,6 @@ class _DryRun(WorkflowRun):
         while self._started:
             self.machine.finish_job(self._started.pop(0), JobOutcome("success"))
         return [self._forecast_job(job) for job in self.machine.iter_jobs()]
-
-    def find_obstacles(self, request: RunRequest) -> list[Obstacle]:
-        """Inspect the jobs that the forecast did not skip, and those that only a missing label holds back."""
-        isolation = replace(self._settings.isolation, level=request.isolation or self._settings.isolation.level)
-        settings = replace(self._settings, isolation=isolation)
-        capabilities = Capabilities(
-            find_missing_labels=self._labels.find_missing,
-            skips_other_platforms=request.skips_other_platforms,
-            skipped_actions=self._settings.actions.skipped,
-            machine=Machine(settings, request.env.get("PATH") or get_search_path(settings)),
-            label_fix="if this machine is suitable, add --label {}",
-            token_fix="" if TOKEN_NAME in request.secrets else f"add --secret {TOKEN_NAME}",
-        )
-        jobs = [
-            InspectedJob(
-                job.id, job.planned, job.workflow.submission, permissions=job.workflow.get_permissions(job.planned)
-            )
-            for job in self.machine.iter_jobs()
-            if job.outcome.status != "skipped" or _needs_rejected_job(job)
-        ]
-        return [
-            *find_obstacles(jobs, capabilities, Path(request.tree)),
-            *find_undelivered_events([self.machine.top.submission.plan]),
-        ]
 
     def start(self, job: MatrixJob) -> None:
         self._started.append(job)
@@ -188,7 +150,7 @@ class _DryRun(WorkflowRun):
         return JobForecast(job.id, runs, reason, planned.labels, planned.needs_jobs, steps)
 
     def _explain_labels(self, job: PlannedJob) -> str:
-        return ", ".join(f"{label}: {self._labels.explain_match(label)}" for label in job.labels)
+        return ", ".join(f"{label}: {self.labels.explain_match(label)}" for label in job.labels)
 
 
 def build_forecast_document(

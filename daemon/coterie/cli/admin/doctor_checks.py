@@ -1,6 +1,6 @@
 """The checks of `coterie doctor`. Each measures one thing, rates it, and suggests a fix.
 
-Checks of the data directory, disk, isolation and containers are in doctor_machine.py.
+Checks of the data directory, disk and isolation are in doctor_machine.py. Features add their own.
 """
 
 import os
@@ -17,7 +17,6 @@ from typing import Final, Literal
 
 from coterie.cli.admin.doctor_machine import (
     Check,
-    check_container_engine,
     check_data_dir,
     check_job_isolation,
     check_permissions,
@@ -26,7 +25,7 @@ from coterie.cli.admin.doctor_machine import (
 )
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
-from coterie.features.prediction.doctor import check_workflows
+from coterie.features import load_entries
 from coterie.formats.documents import MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
 from coterie.settings.settings import Settings, load_settings
@@ -71,7 +70,7 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
         *_check_tools(),
         check_toolchains(),
         _check_libp2p(),
-        *([] if settings is None else check_workflows(settings, client if status else None)),
+        *([] if settings is None else _check_workflows(settings, client if status else None)),
     ]
 
 
@@ -89,8 +88,13 @@ def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:
     yield from check_name_server(settings)
     if not running:
         yield check_job_isolation(settings)
-    yield check_container_engine(settings)
+    yield from (check(settings) for check in load_entries(lambda feature: feature.machine_check))
     yield from check_runner_programs(settings)
+
+
+def _check_workflows(settings: Settings, client: Client | None) -> Iterator[Check]:
+    for check in load_entries(lambda feature: feature.workflow_checks):
+        yield from check(settings, client)
 
 
 def _check_app_key(app_id: str, path: Path, host: str) -> Check | None:

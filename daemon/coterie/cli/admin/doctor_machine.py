@@ -1,4 +1,4 @@
-"""The checks of `coterie doctor` for this machine: data, disk, isolation, containers."""
+"""The checks of `coterie doctor` for this machine: data, disk, isolation and tools."""
 
 import errno
 import os
@@ -171,29 +171,6 @@ def check_toolchains() -> Check:
 
     summary = ", ".join(list_local_toolchains()) or "none in the home directory; jobs use the programs on PATH"
     return Check("toolchains", "ok", summary)
-
-
-def check_container_engine(settings: Settings) -> Check:
-    """Run a job in a container. Only jobs that use containers need an engine."""
-    from coterie.app.runner_settings import build_runner_settings, detect_container_engine
-    from coterie.features.prediction.container_probe import probe_containers
-    from coterie.features.prediction.machine import Machine, get_search_path
-
-    if settings.container_engine == "none":
-        return Check("containers", "ok", "disabled by container_engine")
-    try:
-        engine = detect_container_engine(settings)
-        runner_settings = build_runner_settings(settings)
-        machine = Machine(runner_settings, get_search_path(runner_settings))
-        problem = probe_containers(machine)
-    except UserError as error:
-        return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
-    if problem:
-        fix = "for jobs that need containers, check the requirements in docs/containers.md"
-        return Check("containers", "warn", f"{engine} does not work in jobs: {problem}", fix)
-    if machine.is_sandboxed and (remedy := machine.job_engine_remedy):
-        return Check("containers", "warn", f"{engine}, but sandboxed steps cannot use Docker", remedy)
-    return Check("containers", "ok", engine)
 
 
 def check_runner_programs(settings: Settings) -> Iterator[Check]:

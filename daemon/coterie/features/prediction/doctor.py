@@ -1,4 +1,4 @@
-"""The checks of `coterie doctor` for the workflows of the repository in the current directory."""
+"""The checks of `coterie doctor` for containers, and for the workflows of the repository in the current directory."""
 
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -6,13 +6,14 @@ from pathlib import Path
 
 from coterie.actions.source.git.repository_names import find_repository_names
 from coterie.app.local.standalone_settings import LocalLabels
-from coterie.app.runner_settings import build_runner_settings
+from coterie.app.runner_settings import build_runner_settings, detect_container_engine
 from coterie.cli.admin.doctor_machine import Check
 from coterie.cli.cluster.secret_scopes import find_added_name, format_scope_options
 from coterie.cli.cluster.secrets import filter_by_repository, find_host_type
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
+from coterie.features.prediction.container_probe import probe_containers
 from coterie.features.prediction.machine import Machine, get_search_path
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.formats.documents import MemberDocument
@@ -26,6 +27,25 @@ from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage, list_unset_secrets
 from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
+
+
+def check_container_engine(settings: Settings) -> Check:
+    """Run a job in a container. Only jobs that use containers need an engine."""
+    if settings.container_engine == "none":
+        return Check("containers", "ok", "disabled by container_engine")
+    try:
+        engine = detect_container_engine(settings)
+        runner_settings = build_runner_settings(settings)
+        machine = Machine(runner_settings, get_search_path(runner_settings))
+        problem = probe_containers(machine)
+    except UserError as error:
+        return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
+    if problem:
+        fix = "for jobs that need containers, check the requirements in docs/containers.md"
+        return Check("containers", "warn", f"{engine} does not work in jobs: {problem}", fix)
+    if machine.is_sandboxed and (remedy := machine.job_engine_remedy):
+        return Check("containers", "warn", f"{engine}, but sandboxed steps cannot use Docker", remedy)
+    return Check("containers", "ok", engine)
 
 
 def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check]:

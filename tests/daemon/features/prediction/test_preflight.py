@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.containers.job_engine import HELPER_DIRS
-from coterie.cli.admin.doctor_machine import check_container_engine
-from coterie.features.prediction.doctor import check_workflows
+from coterie.features.prediction.doctor import check_container_engine, check_workflows
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
 from support.container_engine import require_container_engine
@@ -47,7 +46,7 @@ def workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "none")
-    for module in ("coterie.app.local.dry_run", "coterie.features.prediction.doctor"):
+    for module in ("coterie.features.prediction.dry_run", "coterie.features.prediction.doctor"):
         monkeypatch.setattr(f"{module}.get_search_path", lambda _: str(tmp_path))
     return file
 
@@ -151,7 +150,7 @@ def test_doctor_names_a_program_that_is_broken_in_jobs(tmp_path: Path, name: str
     broken.write_text(f'#!/bin/sh\nexec {original} "$@" 2>&-\n')  # jobs cannot see the original
     broken.chmod(0o755)
     code = (
-        "from coterie.cli.admin.doctor_machine import check_container_engine as check;"
+        "from coterie.features.prediction.doctor import check_container_engine as check;"
         "from coterie.settings.settings import Settings;"
         f"print(check(Settings(container_engine='podman', isolation={level!r})).value)"
     )

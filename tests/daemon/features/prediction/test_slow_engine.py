@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.app.app import _find_engine
-from coterie.cli.admin.doctor_machine import check_container_engine
+from coterie.features.prediction.doctor import check_container_engine
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
 from support.predictions import Predict, run
