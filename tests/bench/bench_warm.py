@@ -23,7 +23,7 @@ from bench.bench_cache import MEAN_FILE_BYTES, time_bare_extraction, write_archi
 from bench.bench_source import EDITED_FILES, commit_and_pack
 from bench.figures import Effort, Figure, main
 from bench.testnets import make_client, testnet, wait_until, wait_until_finished
-from coterie.actions.runner.job_helpers.spare_files import MANIFEST
+from coterie.actions.runner.job_helpers.spares.spare_files import MANIFEST
 from coterie.app.testnet.state import PeerState
 
 CHECKOUT_FILES: Final = {Effort.QUICK: 1_000, Effort.NORMAL: 10_000, Effort.LONG: 10_000}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from coterie.actions.runner.job_helpers import checkout
+from coterie.actions.runner.job_helpers.git import checkout
 from coterie.actions.source.tree import pack_for_run
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.ops import RULES_V2, TaskSpec

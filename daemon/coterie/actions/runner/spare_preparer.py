@@ -108,7 +108,7 @@ class SparePreparer:
         env = {"HOME": str(workspace.home), "TMPDIR": str(workspace.temp), "LANG": "C.UTF-8"}
         env["PATH"] = settings.env.get("PATH", SEARCH_PATH)
         async with job_processes(self.jobs.supervisors, _NO_GRACE, confinement) as processes:
-            task, output = f"spare_preparation.{function}", OutputListener(lambda _: None)
+            task, output = f"spares.spare_preparation.{function}", OutputListener(lambda _: None)
             response = await call_helper(processes, task, request, env, workspace.source, output)
         if (size_bytes := get_response_int(response, "bytes")) > bytes_max:
             raise UserError("the files exceed the disk budget")

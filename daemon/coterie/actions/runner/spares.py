@@ -39,7 +39,7 @@ class SpareKey(NamedTuple):
 
 
 class Recipe(NamedTuple):
-    """How to build a spare: a function of `job_helpers/spare_preparation.py`, its archive and its other arguments."""
+    """How to build a spare: a function of the job helper `spare_preparation`, its archive and its other arguments."""
 
     function: str
     blob: Cid

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers.as_root import parse_sudo_arguments
-from coterie.actions.runner.job_helpers.version_files import get_nested
+from coterie.actions.runner.job_helpers.setup.version_files import get_nested
 from coterie.actions.sandbox.untrusted_files import read_guarded
 from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.known_values import UNKNOWN, VALUES_CHARS_MAX

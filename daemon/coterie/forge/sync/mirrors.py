@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from coterie.actions.runner.job_helpers.git_program import build_init_options
+from coterie.actions.runner.job_helpers.git.git_program import build_init_options
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.actions.source.git.git_command import GitFailed, git
 from coterie.forge.credentials.tokens import Token, build_git_authorization

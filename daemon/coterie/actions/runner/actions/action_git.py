@@ -107,7 +107,8 @@ async def fetch_once(
     """Fetch a commit atomically unless it is cached, and return its Git directory. The first of a race wins."""
     git_dir = cache_dir / f"{commit}.git"
     if not git_dir.exists():
-        from coterie.actions.runner.job_helpers.git_program import build_init_options  # lazy: most jobs fetch nothing
+        # lazy: most jobs fetch nothing
+        from coterie.actions.runner.job_helpers.git.git_program import build_init_options
 
         env = await build_environment()
         with _stage_directory(git_dir) as staging_dir:

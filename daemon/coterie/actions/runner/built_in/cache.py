@@ -98,7 +98,11 @@ async def _unpack(call: ActionCall, cache: Cache, compression: str) -> bool:
     if taken := take_cache(call, cache):
         call.trace.record_restore(cache)  # even a move that fails can leave files
         response = await run_helper(
-            call, "spare_cache", spare=taken.argument, patterns=patterns, in_container=call.container is not None
+            call,
+            "spares.spare_cache.run",
+            spare=taken.argument,
+            patterns=patterns,
+            in_container=call.container is not None,
         )
         if await confirm_use(call, taken, response):
             return True
@@ -108,7 +112,7 @@ async def _unpack(call: ActionCall, cache: Cache, compression: str) -> bool:
         call.write(f"Cache {cache.key} is no longer available: {error.message}")
         return False
     archive = await copy_to_job(call, blob, "cache")
-    await run_helper(call, "cache.unpack", archive=archive, compression=compression, patterns=patterns)
+    await run_helper(call, "files.cache.unpack", archive=archive, compression=compression, patterns=patterns)
     return True
 
 
@@ -149,7 +153,7 @@ async def _pack(call: ActionCall, key: str) -> bool:
     call.trace.unfinished_saves.add((key, version))
     archive_name = generate_file_name("cache")
     out = call.exchange.get_path(archive_name)
-    response = await run_helper(call, "cache.pack", patterns="\n".join(paths), out=out, compression=compression)
+    response = await run_helper(call, "files.cache.pack", patterns="\n".join(paths), out=out, compression=compression)
     if not get_response_int(response, "paths"):
         call.trace.unfinished_saves.discard((key, version))  # an identical job would save nothing either
         raise ActionFailed(

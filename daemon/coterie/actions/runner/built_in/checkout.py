@@ -24,7 +24,7 @@ from coterie.actions.runner.built_in.action import (
 from coterie.actions.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
 from coterie.actions.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout
-from coterie.actions.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
+from coterie.actions.runner.job_helpers.git.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.actions.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.actions.source.extraction import measure_history
 from coterie.actions.source.git.git_view import git_view
@@ -106,13 +106,13 @@ async def _run_checkout(
     response = await _run_with_spare(host, env, inputs, directory=staging_dir, archive=archive, url=url)
     response |= await run_helper(
         call,
-        "container_checkout.copy",
+        "git.container_checkout.copy",
         source=staging_dir,
         directory=directory,
         clean=options["clean"],
         safe=options["safe"],
     )
-    await run_helper(host, "container_checkout.remove", directory=staging_dir)
+    await run_helper(host, "git.container_checkout.remove", directory=staging_dir)
     return response
 
 
@@ -121,7 +121,7 @@ async def _run_with_spare(
 ) -> dict[str, Json]:
     taken = take_checkout(call) if inputs.get("own") else None
     response = await run_helper(
-        call, "checkout", env, inputs=inputs, spare=taken.argument if taken else None, **request
+        call, "git.checkout.run", env, inputs=inputs, spare=taken.argument if taken else None, **request
     )
     if taken:
         await confirm_use(call, taken, response)
@@ -132,7 +132,7 @@ async def _explain_missing_git(call: ActionCall, options: dict[str, Json]) -> st
     if REMOTE_VARIABLE in call.host_variables and REMOTE_VARIABLE not in call.variables:
         return "github.token does not work in the container"
     programs: list[Json] = [*(["git-lfs"] if options["lfs"] else []), *(["ssh"] if get_input(call, "ssh-key") else [])]
-    missing = (await run_helper(call, "container_checkout.find_missing", programs=programs)).get("missing")
+    missing = (await run_helper(call, "git.container_checkout.find_missing", programs=programs)).get("missing")
     return f"the container lacks {missing}" if missing else ""
 
 

@@ -169,7 +169,9 @@ async def unpack_artifact(call: ActionCall, artifact: Artifact, directory: str, 
             f"{ARTIFACT_UNAVAILABLE} '{artifact.name}': {error.message}. To create it again, rerun the whole workflow."
         ) from None
     archive = await copy_to_job(call, blob, "artifact")
-    await run_helper(call, "artifact.unpack", archive=archive, directory=directory, name=artifact.name, unpack=unpack)
+    await run_helper(
+        call, "files.artifact.unpack", archive=archive, directory=directory, name=artifact.name, unpack=unpack
+    )
 
 
 DOWNLOAD_ARTIFACT: Final = BuiltInAction(

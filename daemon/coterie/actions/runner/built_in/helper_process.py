@@ -39,7 +39,7 @@ async def find_container_problem(container: ActionContainer) -> str:
     try:
         await call_helper(
             container,
-            "programs.check",
+            "setup.programs.check",
             {},
             container.variables,
             Path("/"),

@@ -14,7 +14,7 @@ from coterie.actions.runner.built_in.action import (
 from coterie.actions.runner.built_in.cache import restore_packages, save_packages
 from coterie.actions.runner.built_in.tools import NO_TOKEN_NEEDED, is_at_least, read_output, set_up_tool
 from coterie.actions.runner.built_in.version_file import parse_version_file, read_version_file
-from coterie.actions.runner.job_helpers.version_files import parse_tool_version
+from coterie.actions.runner.job_helpers.setup.version_files import parse_tool_version
 
 _TOOLCHAIN_SINCE: Final = 6
 """The first version of the action that reads the `toolchain` directive and stops Go from switching toolchains."""

@@ -17,7 +17,7 @@ from coterie.actions.runner.built_in.cache import restore_packages, save_package
 from coterie.actions.runner.built_in.helper_process import run_helper
 from coterie.actions.runner.built_in.tools import NO_TOKEN_NEEDED, Installation, set_up_tool
 from coterie.actions.runner.built_in.version_file import parse_version_file, read_version_file
-from coterie.actions.runner.job_helpers.version_files import parse_java_version
+from coterie.actions.runner.job_helpers.setup.version_files import parse_java_version
 from coterie.system.machine import get_architecture
 
 _CACHES: Final = {
@@ -82,7 +82,7 @@ async def _configure_maven(call: ActionCall, installations: Mapping[str, Install
     settings = f"<settings><servers>\n{entries}</servers></settings>\n"
     overwrite = get_lenient_boolean_input(call, "overwrite-settings", True)
     await run_helper(
-        call, "tool_setup.write_file", path=f"{directory}/settings.xml", text=settings, overwrite=overwrite
+        call, "setup.tool_setup.write_file", path=f"{directory}/settings.xml", text=settings, overwrite=overwrite
     )
     vendor, ids = (
         get_input(call, "mvn-toolchain-vendor") or get_input(call, "distribution"),
@@ -99,7 +99,7 @@ async def _configure_maven(call: ActionCall, installations: Mapping[str, Install
         )
     call.env[_TOOLCHAINS_VARIABLE] = toolchains
     text = f"<toolchains>{toolchains}</toolchains>\n"
-    await run_helper(call, "tool_setup.write_file", path=f"{directory}/toolchains.xml", text=text, overwrite=True)
+    await run_helper(call, "setup.tool_setup.write_file", path=f"{directory}/toolchains.xml", text=text, overwrite=True)
 
 
 def _format_xml(**elements: str) -> str:

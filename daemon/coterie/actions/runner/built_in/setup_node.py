@@ -17,7 +17,7 @@ from coterie.actions.runner.built_in.cache import NoDependencyFiles, restore_pac
 from coterie.actions.runner.built_in.helper_process import generate_file_name
 from coterie.actions.runner.built_in.tools import NO_TOKEN_NEEDED, is_at_least, read_output, set_up_tool
 from coterie.actions.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
-from coterie.actions.runner.job_helpers.version_files import get_nested, parse_node_version, to_list
+from coterie.actions.runner.job_helpers.setup.version_files import get_nested, parse_node_version, to_list
 
 _LTS_NAMES: Final = "argon boron carbon dubnium erbium fermium gallium hydrogen iron jod krypton"
 _LTS_MAJORS: Final = {f"lts/{name}": str(4 + 2 * index) for index, name in enumerate(_LTS_NAMES.split())}

@@ -16,7 +16,7 @@ from coterie.actions.runner.built_in.action import (
 from coterie.actions.runner.built_in.cache import restore_packages, save_packages
 from coterie.actions.runner.built_in.tools import NO_TOKEN_NEEDED, Installation, read_output, set_up_tool
 from coterie.actions.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
-from coterie.actions.runner.job_helpers.version_files import parse_python_versions
+from coterie.actions.runner.job_helpers.setup.version_files import parse_python_versions
 
 _PYPY: Final = re.compile(r"pypy-?(\d+(?:\.\d+){0,2})(?:-v?(.+))?")
 _FREE_THREADED: Final = re.compile(r"(?<=\d)t(?=-dev$|$)")

@@ -15,8 +15,8 @@ from coterie.actions.runner.built_in.cache import NoDependencyFiles, restore_pac
 from coterie.actions.runner.built_in.helper_process import run_helper
 from coterie.actions.runner.built_in.tools import NO_TOKEN_NEEDED, get_tool_locations, read_output, set_up_tool
 from coterie.actions.runner.built_in.version_file import parse_version_file, read_project_file, read_version_file
-from coterie.actions.runner.job_helpers.version_files import parse_python_versions, parse_uv_version
-from coterie.actions.runner.job_helpers.versions import is_in_range, parse_version
+from coterie.actions.runner.job_helpers.setup.version_files import parse_python_versions, parse_uv_version
+from coterie.actions.runner.job_helpers.setup.versions import is_in_range, parse_version
 from coterie.actions.runner.jobs.hosted_tools import PYTHON_SHIMS_DIR
 
 _DEPENDENCY_FILES: Final = (
@@ -53,7 +53,7 @@ async def _set_up_uv(call: ActionCall) -> None:
     call.env |= {name: value for name, value in variables.items() if value}
     locations = get_tool_locations(call)
     shims_dir = f"{locations['cache']}/{PYTHON_SHIMS_DIR}"
-    await run_helper(call, "tool_setup.create_python_shims", {}, directory=shims_dir, **locations)
+    await run_helper(call, "setup.tool_setup.create_python_shims", {}, directory=shims_dir, **locations)
     tool_bin_dir = variables["UV_TOOL_BIN_DIR"] or call.variables.get("UV_TOOL_BIN_DIR")
     bin_dir = f"{uv.directory}/bin"
     call.path.extend((tool_bin_dir or f"{call.variables['HOME']}/.local/bin", bin_dir))

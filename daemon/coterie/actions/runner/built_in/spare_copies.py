@@ -12,7 +12,7 @@ from coterie_protocols.workflow.model import Json
 
 
 class TakenSpare(NamedTuple):
-    """A spare in a job's exchange directory. `argument` has the fields of `job_helpers.spare_files.SpareFiles`."""
+    """A spare in a job's exchange directory. `argument` has the fields of the job helpers' `SpareFiles`."""
 
     key: SpareKey
     argument: dict[str, Json]
@@ -43,7 +43,7 @@ async def confirm_use(call: ActionCall, taken: TakenSpare, response: dict[str, J
     if call.spares is None or response.get("used_spare"):
         return True
     call.spares.spares.refuse(taken.key, call.spares.job)
-    await run_helper(call.on_host(), "container_checkout.remove", directory=taken.argument["directory"])
+    await run_helper(call.on_host(), "git.container_checkout.remove", directory=taken.argument["directory"])
     return False
 
 

@@ -98,7 +98,7 @@ def _build_key_prefix(kind: str, options: Mapping[str, str]) -> str:
 
 
 async def _run_task(call: ActionCall, task: str, arguments: Mapping[str, Json]) -> dict[str, Json]:
-    response = await run_helper(call, f"tool_setup.{task}", {}, **arguments)
+    response = await run_helper(call, f"setup.tool_setup.{task}", {}, **arguments)
     warnings = response.get("warnings")
     for warning in warnings if isinstance(warnings, list) else ():
         call.warn(str(warning))
@@ -114,7 +114,7 @@ def _check_architecture(call: ActionCall) -> None:
 async def read_output(call: ActionCall, *command: str, directory: str = ".") -> str:
     """Run a command with the action's changes to the environment, and return its stdout. Raise ActionFailed."""
     env = {**call.env, "PATH": ":".join((*reversed(call.path), call.variables.get("PATH", "")))}
-    response = await run_helper(call, "programs.read_output", env, command=[*command], directory=directory)
+    response = await run_helper(call, "setup.programs.read_output", env, command=[*command], directory=directory)
     return str(response.get("output"))
 
 

@@ -76,7 +76,7 @@ async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bo
     hidden, level = get_boolean_input(call, "include-hidden-files"), _get_compression_level(call)
     response = await run_helper(
         call,
-        "artifact.pack",
+        "files.artifact.pack",
         patterns=patterns,
         out=out,
         hidden=hidden,

@@ -46,7 +46,7 @@ def read_version_file(call: ActionCall, input_: str, directory: str = "") -> tup
 
 
 async def parse_version_file(call: ActionCall, parser: Callable[..., Result], *arguments: str) -> Result:
-    """Call a parser of `job_helpers.version_files`. Raise ActionFailed on failure.
+    """Call a parser of `job_helpers.setup.version_files`. Raise ActionFailed on failure.
 
     A large file is parsed within the job's limits, because tomllib needs quadratic memory for a key with many parts.
     """
@@ -58,7 +58,7 @@ async def parse_version_file(call: ActionCall, parser: Callable[..., Result], *a
     call.exchange.create(name := generate_file_name("version"), json.dumps(arguments).encode())
     try:
         file = call.exchange.get_path(name)
-        response = await run_helper(call.on_host(), "version_files", parser=parser.__name__, file=file)
+        response = await run_helper(call.on_host(), "setup.version_files.run", parser=parser.__name__, file=file)
     finally:
         call.exchange.remove(name)
     return cast(Result, response.get("result"))  # a job that forges it can fail only itself

@@ -36,7 +36,7 @@ class Checkouts:
         """Record a new checkout. A failure is only a warning, because the job may never pause."""
         name = generate_file_name("manifest")
         try:
-            await run_helper(call, "source_changes.record", directory=directory, out=call.exchange.get_path(name))
+            await run_helper(call, "git.source_changes.record", directory=directory, out=call.exchange.get_path(name))
             manifest = decode_manifest_untrusted(call.exchange.read(name, MANIFEST_BYTES_MAX))
         except (ActionFailed, BadMessage) as error:
             call.warn(f"A retry will not be able to copy changed files into this checkout: {error}")
@@ -79,7 +79,7 @@ async def _apply_changes(call: ActionCall, directory: str, manifest_file: Path, 
     try:
         for file in (manifest_file, archive):
             copies.append(await copy_to_job(call, file, "changes"))
-        await run_helper(call, "source_changes.apply", directory=directory, manifest=copies[0], archive=copies[1])
+        await run_helper(call, "git.source_changes.apply", directory=directory, manifest=copies[0], archive=copies[1])
     except (ActionFailed, LimitExceeded) as error:
         raise UserError(f"cannot copy the changes into the job: {error}", "fix that in the shell, and retry") from None
     finally:

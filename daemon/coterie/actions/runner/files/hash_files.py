@@ -69,7 +69,9 @@ async def hash_files(processes: JobProcesses, workspace: Workspace, trace: JobTr
     }
     try:
         # A step may have deleted the workspace.
-        response = await call_helper(processes, "hashing", request, {}, Path("/"), OutputListener(lambda _: None))
+        response = await call_helper(
+            processes, "files.hashing.run", request, {}, Path("/"), OutputListener(lambda _: None)
+        )
     except (ActionFailed, LimitExceeded) as error:
         raise ExpressionError("evaluation", f"hashFiles: {error}") from None
     if not isinstance(digest := response.get("digest"), str) or not _DIGEST.fullmatch(digest):

@@ -71,7 +71,7 @@ def prepare_job_environment(
             workspace, COMMANDS_DIR, _SERVICE_COMMANDS, "-m", "coterie.actions.runner.job_helpers.services", setup=setup
         )
     on_demand = _create_shims(
-        workspace, LAST_RESORT_DIR, ON_DEMAND, "-m", "coterie.actions.runner.job_helpers.on_demand"
+        workspace, LAST_RESORT_DIR, ON_DEMAND, "-m", "coterie.actions.runner.job_helpers.setup.on_demand"
     )
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.

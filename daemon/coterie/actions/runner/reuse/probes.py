@@ -108,7 +108,7 @@ class Probes:
                 "may_list": is_online and kind != "python",  # listing Python's releases can download and run uv
             }
             env = {**settings.mirrors.variables, **self.request.config.base_env, "HOME": directory}
-            command = (sys.executable, "-I", "-m", "coterie.actions.runner.job_helpers", "tool_setup.predict")
+            command = (sys.executable, "-I", "-m", "coterie.actions.runner.job_helpers", "setup.tool_setup.predict")
             env[REQUEST_VARIABLE] = json.dumps(arguments)
             process = await trio.run_process(
                 command, env=env, cwd=directory, capture_stdout=True, capture_stderr=True, check=False

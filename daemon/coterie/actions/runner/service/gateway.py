@@ -22,7 +22,7 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 import trio
 
 from coterie.actions.runner.actions.action_sources import PrivateRemote
-from coterie.actions.runner.job_helpers.git_program import LFS_URL_VARIABLE
+from coterie.actions.runner.job_helpers.git.git_program import LFS_URL_VARIABLE
 from coterie.actions.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.service.gh_config import GhConfig, open_gh_config

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.runner.job_helpers import cache
-from coterie.actions.runner.job_helpers.tar_program import TarMember, list_members
+from coterie.actions.runner.job_helpers.files import cache
+from coterie.actions.runner.job_helpers.files.tar_program import TarMember, list_members
 from coterie_protocols.errors import UserError
 
 CONTENT = bytes(1024 * 1024)

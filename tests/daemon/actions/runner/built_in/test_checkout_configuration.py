@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from coterie.actions.runner.job_helpers.git_program import Git
+from coterie.actions.runner.job_helpers.git.git_program import Git
 from coterie_protocols.errors import UserError
 from support.checkout_harness import CheckoutHarness, run_git
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.runner.job_helpers.git_program import Git
-from coterie.actions.runner.job_helpers.large_files import check_out_large_files
+from coterie.actions.runner.job_helpers.git.git_program import Git
+from coterie.actions.runner.job_helpers.git.large_files import check_out_large_files
 from coterie_protocols.errors import UserError
 
 
@@ -24,7 +24,7 @@ def test_only_a_temporary_failure_is_retried(
             self.rfile.read(int(self.headers["Content-Length"]))
             self.send_error(status)
 
-    monkeypatch.setattr("coterie.actions.runner.job_helpers.git_program.RETRY_DELAYS_S", (0, 0))
+    monkeypatch.setattr("coterie.actions.runner.job_helpers.git.git_program.RETRY_DELAYS_S", (0, 0))
     (tmp_path / ".gitattributes").write_text("large filter=lfs\n")
     (tmp_path / "large").write_text(f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 1\n")
     git = Git(tmp_path)

@@ -8,9 +8,9 @@ from textwrap import indent
 
 import pytest
 
+from coterie.actions.runner.job_helpers.setup.version_files import parse_python_versions
+from coterie.actions.runner.job_helpers.setup.versions import Version, filter_versions, is_in_range, parse_version
 from coterie.actions.runner.job_helpers.tools.python import Python
-from coterie.actions.runner.job_helpers.version_files import parse_python_versions
-from coterie.actions.runner.job_helpers.versions import Version, filter_versions, is_in_range, parse_version
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 

@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.runner.job_helpers import tool_setup
-from coterie.actions.runner.job_helpers.programs import run_checked
-from coterie.actions.runner.job_helpers.tools.go import Go
-from coterie.actions.runner.job_helpers.tools.java import Java
-from coterie.actions.runner.job_helpers.tools.node import Node, has_entered_lts
-from coterie.actions.runner.job_helpers.version_files import (
+from coterie.actions.runner.job_helpers.setup import tool_setup
+from coterie.actions.runner.job_helpers.setup.programs import run_checked
+from coterie.actions.runner.job_helpers.setup.version_files import (
     parse_java_version,
     parse_node_version,
     parse_tool_version,
     parse_uv_version,
 )
+from coterie.actions.runner.job_helpers.tools.go import Go
+from coterie.actions.runner.job_helpers.tools.java import Java
+from coterie.actions.runner.job_helpers.tools.node import Node, has_entered_lts
 from coterie_protocols.errors import UserError
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 

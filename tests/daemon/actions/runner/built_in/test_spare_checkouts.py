@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.files.exchange import ExchangeDirectory
-from coterie.actions.runner.job_helpers.git_program import Git
-from coterie.actions.runner.job_helpers.pack_index import derive_index
+from coterie.actions.runner.job_helpers.git.git_program import Git
+from coterie.actions.runner.job_helpers.git.pack_index import derive_index
 from coterie.actions.source.extraction import unpack_pack
 from coterie.actions.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.runner.job_helpers import tool_setup
+from coterie.actions.runner.job_helpers.setup import tool_setup
 from coterie.actions.runner.job_helpers.tools.node import Node
 from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.runner.job_helpers import hashing
+from coterie.actions.runner.job_helpers.files import hashing
 from coterie_protocols.errors import UserError
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 

@@ -8,7 +8,8 @@ import coterie
 
 
 def test_job_helpers_import_only_the_errors_of_the_core() -> None:
-    modules = ", ".join(f"coterie.actions.runner.job_helpers.{name}" for name in ("artifact", "cache", "checkout"))
+    names = ("files.artifact", "files.cache", "git.checkout")
+    modules = ", ".join(f"coterie.actions.runner.job_helpers.{name}" for name in names)
     script = f"import sys, {modules}; print(*(name for name in sys.modules if name.startswith('coterie_protocols.')))"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert result.stdout.split() == ["coterie_protocols.errors"]

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.runner.job_helpers.downloads import download_archive, fetch_json
+from coterie.actions.runner.job_helpers.setup.downloads import download_archive, fetch_json
+from coterie.actions.runner.job_helpers.setup.versions import Version, parse_version
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool
-from coterie.actions.runner.job_helpers.versions import Version, parse_version
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 

@@ -7,9 +7,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.actions.runner.job_helpers.downloads import download_archive, extract_archive, fetch_json
+from coterie.actions.runner.job_helpers.setup.downloads import download_archive, extract_archive, fetch_json
+from coterie.actions.runner.job_helpers.setup.versions import Version, is_in_range
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool
-from coterie.actions.runner.job_helpers.versions import Version, is_in_range
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.programs import run_npm
+from coterie.actions.runner.job_helpers.setup.programs import run_npm
+from coterie.actions.runner.job_helpers.setup.versions import Version, parse_version
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool, create_installation_dir
-from coterie.actions.runner.job_helpers.versions import Version, parse_version
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 
@@ -73,7 +73,8 @@ class Node(Tool):
             return _list_registry_releases()
 
     def _list_dist_releases(self, request: str) -> dict[Version, Release]:
-        from coterie.actions.runner.job_helpers.downloads import fetch_json  # lazy: the daemon imports this module
+        # lazy: the daemon imports this module
+        from coterie.actions.runner.job_helpers.setup.downloads import fetch_json
 
         mirrors = (self.options.get("mirror"), *map(os.environ.get, ("NODEJS_ORG_MIRROR", "NVM_NODEJS_ORG_MIRROR")))
         default = "https://nodejs.org/download/rc" if "-rc" in request else _DIST_URL
@@ -88,7 +89,7 @@ class Node(Tool):
         return self.options.get("mirror-token", "") if self.options.get("mirror") else ""
 
     def download(self, version: Version, release: Release, directory: Path) -> None:
-        from coterie.actions.runner.job_helpers.downloads import download_archive, fetch_text
+        from coterie.actions.runner.job_helpers.setup.downloads import download_archive, fetch_text
 
         if "://" not in release.location:
             _install_from_registry(version, release.location, directory)

@@ -7,11 +7,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.runner.job_helpers.programs import query_program, run_checked
+from coterie.actions.runner.job_helpers.setup.programs import query_program, run_checked
+from coterie.actions.runner.job_helpers.setup.versions import Version, is_in_range, parse_version
 from coterie.actions.runner.job_helpers.tools.python_installation import create_installation
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool, create_installation_dir
 from coterie.actions.runner.job_helpers.tools.uv import Uv
-from coterie.actions.runner.job_helpers.versions import Version, is_in_range, parse_version
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 

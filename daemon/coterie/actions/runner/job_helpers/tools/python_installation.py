@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.programs import query_program, run_checked, run_program
-from coterie.actions.runner.job_helpers.versions import Version, is_in_range
+from coterie.actions.runner.job_helpers.setup.programs import query_program, run_checked, run_program
+from coterie.actions.runner.job_helpers.setup.versions import Version, is_in_range
 
 _DESCRIBE: Final = """
 import json, sys, sysconfig

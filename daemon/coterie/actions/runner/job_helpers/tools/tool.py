@@ -9,8 +9,8 @@ from glob import escape
 from pathlib import Path
 from typing import ClassVar
 
-from coterie.actions.runner.job_helpers.programs import list_program_dirs, query_program
-from coterie.actions.runner.job_helpers.versions import Version, parse_version
+from coterie.actions.runner.job_helpers.setup.programs import list_program_dirs, query_program
+from coterie.actions.runner.job_helpers.setup.versions import Version, parse_version
 from coterie.system.machine import get_architecture
 
 

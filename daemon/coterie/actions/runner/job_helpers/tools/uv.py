@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from platform import machine
 
-from coterie.actions.runner.job_helpers.programs import run_pip
+from coterie.actions.runner.job_helpers.setup.programs import run_pip
+from coterie.actions.runner.job_helpers.setup.versions import Version, parse_version
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool
-from coterie.actions.runner.job_helpers.versions import Version, parse_version
 
 
 class Uv(Tool):

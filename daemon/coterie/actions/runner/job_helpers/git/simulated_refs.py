@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.git_program import Git, is_sha256, read_git_version
+from coterie.actions.runner.job_helpers.git.git_program import Git, is_sha256, read_git_version
 from coterie.actions.source.history import COTERIE_REFS, UNPUSHED, HistoryFacts
 from coterie_protocols.errors import UserError
 

@@ -13,8 +13,8 @@ from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.git_configuration import ignore_machine_configuration
-from coterie.actions.runner.job_helpers.git_program import (
+from coterie.actions.runner.job_helpers.git.git_configuration import ignore_machine_configuration
+from coterie.actions.runner.job_helpers.git.git_program import (
     LFS_URL_VARIABLE,
     TOKEN_VARIABLE,
     Git,
@@ -28,9 +28,9 @@ from coterie.actions.runner.job_helpers.git_program import (
     remove_token,
     to_ssh_url,
 )
-from coterie.actions.runner.job_helpers.large_files import check_out_large_files, provide_filters
-from coterie.actions.runner.job_helpers.simulated_refs import add_unpushed_refs, simulate_ref
-from coterie.actions.runner.job_helpers.submitted_source import (
+from coterie.actions.runner.job_helpers.git.large_files import check_out_large_files, provide_filters
+from coterie.actions.runner.job_helpers.git.simulated_refs import add_unpushed_refs, simulate_ref
+from coterie.actions.runner.job_helpers.git.submitted_source import (
     adopt_object_format,
     check_out_submodules,
     compute_depth_to_remote,
@@ -49,7 +49,7 @@ from coterie.actions.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
-    from coterie.actions.runner.job_helpers.spare_checkout import SpareCheckout
+    from coterie.actions.runner.job_helpers.spares.spare_checkout import SpareCheckout
 
 _COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
 """Not shared with `formats.commit_ids`, because job helpers import only the errors of the core."""
@@ -126,10 +126,10 @@ def run(
 
 
 def _open_spare(spare: dict[str, Any], archive: str) -> "SpareCheckout | None":
-    from coterie.actions.runner.job_helpers.spare_checkout import (
+    from coterie.actions.runner.job_helpers.spares.spare_checkout import (
         SpareCheckout,  # lazy: it would slow down other checkouts
     )
-    from coterie.actions.runner.job_helpers.spare_files import Unsuitable
+    from coterie.actions.runner.job_helpers.spares.spare_files import Unsuitable
 
     try:
         return SpareCheckout(spare, os.stat(archive).st_mtime_ns)  # the archive was copied when the step began

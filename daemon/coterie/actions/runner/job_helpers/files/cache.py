@@ -15,8 +15,13 @@ from typing import Final
 
 from coterie.actions.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.actions.runner.job_helpers import remove_on_failure
-from coterie.actions.runner.job_helpers.real_paths import RealPaths, get_parent, join
-from coterie.actions.runner.job_helpers.tar_program import TarMember, create_archive, list_members, start_extraction
+from coterie.actions.runner.job_helpers.files.real_paths import RealPaths, get_parent, join
+from coterie.actions.runner.job_helpers.files.tar_program import (
+    TarMember,
+    create_archive,
+    list_members,
+    start_extraction,
+)
 from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError

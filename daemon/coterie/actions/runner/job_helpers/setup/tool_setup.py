@@ -12,8 +12,8 @@ from importlib import import_module
 from pathlib import Path
 
 from coterie.actions.runner.job_helpers import log_line
+from coterie.actions.runner.job_helpers.setup.versions import Version, filter_versions, is_in_range, parse_version
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool
-from coterie.actions.runner.job_helpers.versions import Version, filter_versions, is_in_range, parse_version
 from coterie_protocols.errors import UserError, show_or_measure
 
 _HINT = "Install it, or use --matrix to run only the installed versions"

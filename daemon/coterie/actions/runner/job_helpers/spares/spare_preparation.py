@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.runner.job_helpers.cache import ARCHIVED_HOME, unpack
-from coterie.actions.runner.job_helpers.git_configuration import ignore_machine_configuration
-from coterie.actions.runner.job_helpers.git_program import Git, is_sha256
-from coterie.actions.runner.job_helpers.spare_cache import WORKSPACE_DIR
-from coterie.actions.runner.job_helpers.spare_checkout import REPOSITORY_DIR, list_attribute_files, set_times
-from coterie.actions.runner.job_helpers.spare_files import MANIFEST
-from coterie.actions.runner.job_helpers.submitted_source import import_pack, init
-from coterie.actions.runner.job_helpers.tar_program import TarMember
+from coterie.actions.runner.job_helpers.files.cache import ARCHIVED_HOME, unpack
+from coterie.actions.runner.job_helpers.files.tar_program import TarMember
+from coterie.actions.runner.job_helpers.git.git_configuration import ignore_machine_configuration
+from coterie.actions.runner.job_helpers.git.git_program import Git, is_sha256
+from coterie.actions.runner.job_helpers.git.submitted_source import import_pack, init
+from coterie.actions.runner.job_helpers.spares.spare_cache import WORKSPACE_DIR
+from coterie.actions.runner.job_helpers.spares.spare_checkout import REPOSITORY_DIR, list_attribute_files, set_times
+from coterie.actions.runner.job_helpers.spares.spare_files import MANIFEST
 from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.actions.source.extraction import read_history
 from coterie.actions.source.history import COTERIE_REFS, FILES

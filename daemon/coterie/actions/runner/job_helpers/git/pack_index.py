@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.actions.runner.job_helpers.git_program import Git
+from coterie.actions.runner.job_helpers.git.git_program import Git
 from coterie_protocols.errors import UserError
 
 NEW_BYTES_MAX: Final = 64 * 1024**2

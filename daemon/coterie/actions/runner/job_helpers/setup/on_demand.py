@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.runner.job_helpers.programs import run_npm, run_pip
+from coterie.actions.runner.job_helpers.setup.programs import run_npm, run_pip
 from coterie_protocols.errors import UserError
 
 NOT_FOUND: Final = 127

@@ -12,7 +12,7 @@ from urllib.error import HTTPError
 from urllib.parse import unquote, urlsplit
 from urllib.request import Request, urlopen
 
-from coterie.actions.runner.job_helpers.programs import run_checked
+from coterie.actions.runner.job_helpers.setup.programs import run_checked
 from coterie_protocols.errors import UserError
 
 IDLE_S_MAX: Final = 15.0

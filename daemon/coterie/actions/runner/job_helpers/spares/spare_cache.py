@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.cache import locate_members
-from coterie.actions.runner.job_helpers.spare_files import SpareFiles, Unsuitable
+from coterie.actions.runner.job_helpers.files.cache import locate_members
+from coterie.actions.runner.job_helpers.spares.spare_files import SpareFiles, Unsuitable
 from coterie_protocols.errors import UserError
 
 WORKSPACE_DIR: Final = "workspace"

@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
-from coterie.actions.runner.job_helpers.git_program import Git
+from coterie.actions.runner.job_helpers.git.git_program import Git
 from coterie_protocols.errors import UserError
 
 _ACCESS_SETTINGS: Final = (

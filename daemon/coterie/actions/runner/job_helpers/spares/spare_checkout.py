@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.git_configuration import has_default_file_settings
-from coterie.actions.runner.job_helpers.git_program import Git
-from coterie.actions.runner.job_helpers.pack_index import derive_index
-from coterie.actions.runner.job_helpers.spare_files import SpareFiles, Unsuitable
+from coterie.actions.runner.job_helpers.git.git_configuration import has_default_file_settings
+from coterie.actions.runner.job_helpers.git.git_program import Git
+from coterie.actions.runner.job_helpers.git.pack_index import derive_index
+from coterie.actions.runner.job_helpers.spares.spare_files import SpareFiles, Unsuitable
 from coterie.actions.sandbox.untrusted_files import open_directory, remove_tree
 
 REPOSITORY_DIR: Final = "repository"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.runner.job_helpers.git_program import Git, build_init_options, is_sha256
+from coterie.actions.runner.job_helpers.git.git_program import Git, build_init_options, is_sha256
 from coterie.actions.source.extraction import unpack_pack
 from coterie.actions.source.history import COMMIT, FILES, MODULES, REMOTE
 from coterie.actions.source.work_tree import parse_gitlinks

@@ -1,0 +1,1 @@
+"""Archives, extracts and hashes a job's files."""

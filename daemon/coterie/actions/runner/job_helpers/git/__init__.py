@@ -1,0 +1,1 @@
+"""Checks out repositories, and runs Git for that."""

@@ -1,0 +1,1 @@
+"""Selects and installs the tools of setup actions, and those that are downloaded on demand."""

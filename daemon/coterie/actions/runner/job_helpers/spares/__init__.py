@@ -1,0 +1,1 @@
+"""Builds spare copies of checkouts and caches, and moves them into place."""
