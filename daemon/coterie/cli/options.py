@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from coterie_protocols.dialects import WORKFLOW_DIRS
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
 
 COMPLETIONS_MAX = 50
-WORKFLOW_DIRS = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
 WORKFLOWS = Path(WORKFLOW_DIRS[0])
 PARENT_DEPTH_MAX = 32
 """How many parent directories are searched for the repository root."""

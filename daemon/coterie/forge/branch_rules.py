@@ -59,7 +59,7 @@ async def fetch_branch_rules(api: GitHubApi, full_name: str, branches_max: float
     """
     base = f"/repos/{full_name}"
     try:
-        if api.host.kind != "github":
+        if not api.host.dialect.has_rulesets:
             return [check for checks in await api.list_all(f"{base}/branches", _read_gitea_branch) for check in checks]
         branches = await api.list_all(f"{base}/branches", _read_github_branch, params={"protected": "true"})
         if len(branches) > branches_max:

@@ -3,6 +3,7 @@
 import re
 from typing import Final
 
+from coterie_protocols.dialects import get_moved_dialect
 from coterie_protocols.workflow.syntax.node_values import get_fields
 from coterie_protocols.workflow.syntax.yaml_nodes import Scalar
 from coterie_protocols.workflow.syntax.yaml_reader import read_yaml_untrusted
@@ -14,7 +15,8 @@ UNNAMED: Final = " "
 
 def format_check_name(host_type: str, workflow: str, event: str, job: str) -> str:
     """Return the name of a job's status, given the display names of the workflow and the job."""
-    return replace_emoji(job) if host_type == "github" else f"{workflow} / {job} ({event})".strip()
+    is_qualified = get_moved_dialect(host_type).qualifies_check_names
+    return f"{workflow} / {job} ({event})".strip() if is_qualified else replace_emoji(job)
 
 
 def replace_emoji(text: str) -> str:

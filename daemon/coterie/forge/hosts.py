@@ -7,17 +7,16 @@ GitHub's own tools: with `GH_HOST`, or with `GITHUB_SERVER_URL`, `GITHUB_API_URL
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from coterie.forge.client.responses import ForgeUnreachable
 from coterie.formats.secret_url import redact_user_info
+from coterie_protocols.dialects import DIALECTS, Dialect, ForgeKind
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     import httpx
-
-ForgeKind = Literal["github", "gitea", "forgejo"]
 
 GITHUB: Final = "https://github.com"
 DETECT_S_MAX: Final = 10.0
@@ -45,6 +44,10 @@ class Host:
     graphql: str = ""
     is_assumed: bool = False
     """True if `kind` is only a guess. `detect_forge` determines the actual kind."""
+
+    @property
+    def dialect(self) -> Dialect:
+        return DIALECTS[self.kind]
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +103,11 @@ async def detect_forge(host: Host, http: "httpx.AsyncClient") -> Host:
     if version is None:
         return replace(host, is_assumed=False)
     return apply_kind(host, "forgejo" if "+gitea" in version[1] else "gitea")
+
+
+def is_undetected(parsed: Host, detected: Host) -> bool:
+    """Return whether `detect_forge` only assumed GitHub Enterprise, so that the server may not be a forge at all."""
+    return parsed.is_assumed and detected.kind == "github"
 
 
 def is_public_host(web: str) -> bool:

@@ -40,7 +40,7 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
     try:
         response = await _find(api, f"/repos/{full_name}/collaborators/{person.login}/permission")
     except ApiError as error:
-        if api.host.kind != "github" and is_denied(error):
+        if api.host.dialect.hides_permissions and is_denied(error):
             error.hint = ADMINISTRATOR_HINT
         raise
     if response is None:
@@ -49,7 +49,8 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
         if str(document["user"]["id"]) != person.id:
             return "none"
         permission = _PERMISSIONS.get(document["permission"], "none")
-    for team in await _list_unit_teams(api, full_name) if api.host.kind != "github" and permission != "write" else ():
+    may_gain = api.host.dialect.has_unit_teams and permission != "write"
+    for team in await _list_unit_teams(api, full_name) if may_gain else ():
         if team.permission != permission and await _is_in_gitea_team(api, team.path, team.name, person):
             permission = team.permission
             break
@@ -58,7 +59,7 @@ async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Pe
 
 async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
     """Return warnings if the token certainly cannot check the authors of comment commands."""
-    if api.host.kind == "github":
+    if not api.host.dialect.hides_permissions:
         return []
     with (await api.get(f"/repos/{full_name}")).read() as repository:
         is_administrator = (repository.get("permissions") or {}).get("admin", True)
@@ -86,7 +87,7 @@ async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
 
     Their search omits bots. It also omits private profiles, and most accounts if the token's account is restricted.
     """
-    profile = {} if api.host.kind == "github" else await _fetch_profile(api, f"/users/{person.login}")
+    profile = {} if api.host.dialect.marks_bots else await _fetch_profile(api, f"/users/{person.login}")
     if profile.get("visibility") not in ("public", "limited"):
         return False
     if (await api.get("/users/search", {"uid": person.id})).json_object().get("data"):
@@ -152,7 +153,7 @@ async def _can_read_members(api: GitHubApi, path: str) -> bool:
 async def is_team_member(api: GitHubApi, team: str, person: Person) -> bool:
     """Return whether a person belongs to the team `org/slug`. Call `fetch_permission` first, to verify the login."""
     path = await _find_team(api, team)
-    if api.host.kind != "github":
+    if api.host.dialect.has_unit_teams:
         return bool(path) and await _is_in_gitea_team(api, path, team, person)
     response = await _find(api, f"{path}/memberships/{person.login}") if path else None
     return response is not None and response.json_object().get("state") == "active"
@@ -163,7 +164,7 @@ async def resolve_approver(api: GitHubApi, text: str) -> str:
     if (match := _APPROVER.fullmatch(text)) is None:
         raise UserError(f"invalid approver {text[:80]!r}", "use a member's name, @LOGIN or @ORGANIZATION/TEAM")
     if match[2] and (path := await _find_team(api, text[1:])):
-        if api.host.kind != "github" and not await _can_read_members(api, path):
+        if api.host.dialect.hides_permissions and not await _can_read_members(api, path):
             raise UserError(f"the token cannot read the members of {text[1:]}", _TEAM_HINT)
         return format_team_approver(api.host.name, text[1:])
     if not match[2] and (response := await _find(api, f"/users/{match[1]}")):
@@ -176,7 +177,7 @@ async def resolve_approver(api: GitHubApi, text: str) -> str:
 async def _find_team(api: GitHubApi, team: str) -> str:
     """Return the API path of a team, or "" if it does not exist."""
     organization, _, slug = team.partition("/")
-    if api.host.kind == "github":
+    if not api.host.dialect.has_unit_teams:
         path = f"/orgs/{organization}/teams/{slug}"
         return path if await _find(api, path) else ""
     if await _find(api, f"/orgs/{organization}") is None:

@@ -17,7 +17,8 @@ async def is_shared_with(api: GitHubApi, caller: Repository, full_name: str) -> 
     As on GitHub, the caller must be private, because its logs can show the shared code.
     """
     owners = {name.partition("/")[0].lower() for name in (caller.full_name, full_name)}
-    if api.host.kind != "github" or api.token is None or caller.visibility != "private" or len(owners) > 1:
+    may_share = api.host.dialect.shares_private_actions and api.token is not None
+    if not may_share or caller.visibility != "private" or len(owners) > 1:
         return False
     try:
         response = await api.get(f"/repos/{full_name}/actions/permissions/access")

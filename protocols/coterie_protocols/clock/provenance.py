@@ -7,12 +7,13 @@ all peers make, and in the plan's `RunMetadata` for code that has only the plan.
 from dataclasses import asdict, dataclass
 from typing import Final, Literal, cast
 
+from coterie_protocols.dialects import DIALECTS, ForgeKind
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 
-HostType = Literal["github", "gitea", "forgejo", "git", "directory"]
+HostType = Literal[ForgeKind, "git", "directory"]
 """`git` is a Git server without a known API, and `directory` is a repository on a member's disk."""
-HOST_TYPES: Final = frozenset({"github", "gitea", "forgejo", "git", "directory"})
+HOST_TYPES: Final = frozenset({*DIALECTS, "git", "directory"})
 PULL_REQUEST_MAX: Final = 2**53 - 1
 
 

@@ -118,7 +118,7 @@ async def _is_organization(host: "Host", owner: str) -> bool:
     from coterie.forge.hosts import detect_forge
 
     async with http_client() as http:
-        if (host := await detect_forge(host, http)).kind != "github":
+        if not (host := await detect_forge(host, http)).dialect.has_apps:
             raise UserError(f"{host.name} has no GitHub Apps", "use --with-token instead")
         try:
             return (await GitHubApi(host, None, http).get(f"/users/{owner}")).json_object().get("type") != "User"

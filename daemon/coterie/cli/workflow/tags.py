@@ -7,9 +7,10 @@ from typing import Final
 
 import click
 
-from coterie.cli.options import WORKFLOW_DIRS, WorkflowPath, json_option
+from coterie.cli.options import WorkflowPath, json_option
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.system.input_files import read_workflow_bytes
+from coterie_protocols.dialects import WORKFLOW_DIRS
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import Position, Problem

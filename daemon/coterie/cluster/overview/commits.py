@@ -8,6 +8,7 @@ from urllib.parse import quote
 from coterie.actions.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie.cluster.overview.views import CommitView
 from coterie.node.ports.blobs import Blobs
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import UntrustedOrigin
@@ -23,14 +24,13 @@ TITLE_CHARS_MAX: Final = 200
 _SHA: Final = re.compile(r"[0-9a-f]{40,64}")
 _SERVER_URL: Final = re.compile(r"https?://[\w.:\[\]-]{1,256}(?:/[\w.~%/-]{0,256})?", re.ASCII)
 """The submitter chooses the server, so anything else could be a script or contain credentials."""
-_PULL_REQUEST_PATHS: Final = {"github": "pull", "gitea": "pulls", "forgejo": "pulls"}
 
 
 class ForgeLinks(NamedTuple):
     """Builds the URLs of a repository's pages. Each is empty if the repository is on no known forge."""
 
     repository_url: str = ""
-    host_type: str = ""
+    pull_request_route: str = ""
 
     def link_commit(self, sha: str) -> str:
         return f"{self.repository_url}/commit/{sha}" if self.repository_url and _SHA.fullmatch(sha) else ""
@@ -41,7 +41,7 @@ class ForgeLinks(NamedTuple):
 
     def link_pull_request(self, number: int) -> str:
         is_valid = self.repository_url and number > 0
-        return f"{self.repository_url}/{_PULL_REQUEST_PATHS[self.host_type]}/{number}" if is_valid else ""
+        return f"{self.repository_url}/{self.pull_request_route}/{number}" if is_valid else ""
 
 
 class CommitInfo(NamedTuple):
@@ -120,10 +120,10 @@ def _find_forge(git: RunMetadata) -> ForgeLinks:
         server, host_type = provenance.server_url, str(provenance.host_type)
     else:
         server, host_type = SERVER_URL if git.origin.startswith("github.com/") else "", "github"
-    if host_type not in _PULL_REQUEST_PATHS or not _SERVER_URL.fullmatch(server) or not git.repository:
+    if host_type not in DIALECTS or not _SERVER_URL.fullmatch(server) or not git.repository:
         return ForgeLinks()
     path = quote(git.repository[:TITLE_CHARS_MAX], errors="replace")
-    return ForgeLinks(f"{server.rstrip('/')}/{path}", host_type)
+    return ForgeLinks(f"{server.rstrip('/')}/{path}", DIALECTS[host_type].pull_request_route)
 
 
 def _describe_commit(commit: Mapping[str, Json], links: ForgeLinks) -> CommitView:

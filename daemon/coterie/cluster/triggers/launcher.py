@@ -18,6 +18,7 @@ from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient, NotFound, TryLater
@@ -128,7 +129,7 @@ def _inherit_actor(git: RunMetadata, cause: RunMetadata) -> RunMetadata:
     """
     is_polled = cause.provenance is not None and cause.provenance.is_fetched and not cause.requester
     actor = cause.actor or git.actor
-    is_unverified = is_polled and actor and not cause.actor_id and git.host_type not in ("", "git", "directory")
+    is_unverified = is_polled and actor and not cause.actor_id and git.host_type in DIALECTS
     return git.with_actor(UNKNOWN_USER if is_unverified else actor, cause.actor_id)
 
 

@@ -13,6 +13,7 @@ from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.reporting.commit_runs import REPORTED_EVENTS
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
 from coterie.forge.repositories.pushing_steps import appears_to_push
+from coterie_protocols.dialects import get_moved_dialect
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.replica.queries.interface import ReplicaQueries
@@ -91,7 +92,7 @@ class Assessment:
 
     def owns(self, check: RequiredCheck, host_type: str) -> bool:
         """Return whether a required name belongs to this workflow, even if the coterie would not report it."""
-        if host_type == "github":
+        if not get_moved_dialect(host_type).qualifies_check_names:
             return check.source != "other" and check.name in self.jobs
         return check.name.startswith(f"{self.title} / ".lstrip())
 

@@ -19,9 +19,9 @@ from coterie.forge.hosts import parse_host
 from coterie.forge.permissions import find_command_obstacles
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
-from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS, add_token_advice
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -80,7 +80,7 @@ class Auditor:
         added, node, topic = self.poller.added, self.poller.added.node, build_topic(repository.id, WARNINGS)
         self._audited[repository.id] = self._describe_inputs(repository), trio.current_time()
         entry = added.find_entry(repository)
-        if entry is None or entry.host_type not in FORGE_TYPES or repository.state:
+        if entry is None or entry.host_type not in DIALECTS or repository.state:
             return
         try:
             api, app = await added.get_api(repository, entry), added.clients.app
@@ -119,7 +119,8 @@ class Auditor:
         """Return a warning if this machine's token for GitHub cannot write statuses. The probe counts as a write."""
         added = self.poller.added
         entry = added.find_entry(repository)
-        if entry is None or entry.host_type != "github":
+        dialect = DIALECTS.get(entry.host_type) if entry else None
+        if entry is None or dialect is None or not dialect.has_fine_grained_tokens:
             return []
         try:
             app = added.clients.app

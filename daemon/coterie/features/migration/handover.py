@@ -80,7 +80,7 @@ class Handover:
             if self.staying:
                 await self._switch_modes()
             return []
-        if state.forge_states.default == "unknown" and state.repository.host_type != "forgejo":
+        if state.forge_states.default == "unknown" and state.dialect.has_workflow_states:
             raise UserError(
                 "the forge did not show which workflows it runs, so they could run on both sides",
                 f"use Gitea 1.24 or later, or a token that can write to Actions, and {_AGAIN}",
@@ -216,7 +216,7 @@ class Handover:
 
     def _list_overdue(self) -> list[str]:
         """Return the workflows that Gitea would start at once, because the next time of a disabled one stands still."""
-        if self.state.repository.host_type == "github":
+        if not self.state.dialect.runs_overdue_schedules:
             return []
         return [file for file in self.list_to_enable() if self._has_schedule(file)]
 

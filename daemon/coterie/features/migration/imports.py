@@ -39,7 +39,7 @@ class Importer:
 
     async def run(self) -> None:
         """Raise UserError on failure."""
-        if self.api.host.kind != "github":
+        if not self.api.host.dialect.has_actions_settings:
             owner = self.repository.full_name.partition("/")[0]
             await self._import_variables("", "", f"{self._base}/actions/variables", f"/orgs/{owner}/actions/variables")
             return

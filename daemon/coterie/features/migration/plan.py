@@ -10,6 +10,7 @@ from coterie.features.migration.state import MigrationState
 from coterie.features.migration.views import MigrationStep
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.credentials.tokens import build_token_url
+from coterie_protocols.dialects import Dialect
 from coterie_protocols.errors import NotFound, UserError, suggest_names
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.secrets.secret_usage import ALL
@@ -19,7 +20,7 @@ def complete_obstacles(state: MigrationState, importer: Importer) -> None:
     """Add the obstacles that depend on the forge's settings or on other workflows."""
     for check in (check for check in state.rules or () if not state.find_providers(check)):
         for file in state.find_owners(check):
-            state.assessments[file].obstacles.append(_explain_unreported(check, state.repository.host_type))
+            state.assessments[file].obstacles.append(_explain_unreported(check, state.dialect))
     for file, item in state.assessments.items():
         if name := state.find_required_own_name(file):
             item.obstacles.append(f"a rule requires its check {name!r}, which a move renames (remove it from the rule)")
@@ -32,8 +33,9 @@ def complete_obstacles(state: MigrationState, importer: Importer) -> None:
             item.obstacles += (f"{cause or 'other workflows link it to'} {other}" for cause, other in causes)
 
 
-def _explain_unreported(check: RequiredCheck, host_type: str) -> str:
-    if host_type == "github" or "$" in check.name:  # it has an emoji, or an expression that Gitea leaves as it is
+def _explain_unreported(check: RequiredCheck, dialect: Dialect) -> str:
+    # The name has an emoji, or an expression that Gitea leaves as it is.
+    if not dialect.qualifies_check_names or "$" in check.name:
         return f"it could not report the required check {check.name!r}"
     return f"none of its jobs has the name of the required check {check.name!r} (change the rule or the job's `name`)"
 
@@ -95,7 +97,7 @@ def list_staying(state: MigrationState) -> list[str]:
 def list_move_warnings(handover: Handover) -> Iterator[str]:
     state, chosen = handover.state, [handover.state.assessments[file] for file in handover.files]
     unknown = [file for file in handover.files if state.forge_states.get(file) == "unknown"]
-    if unknown and state.repository.host_type == "forgejo":
+    if unknown and not state.dialect.has_workflow_states:
         yield (
             f"the forge's API can neither show nor change whether it runs {', '.join(unknown)}: disable them on its "
             "Actions page before the move, and use -w to leave out any that should not run at all"

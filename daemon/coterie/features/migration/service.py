@@ -120,7 +120,7 @@ class MigrationService:
             if files := ", ".join(handover.state.list_interrupted()):
                 advice = f"{files} may run nowhere until you finish with --move or --undo"
                 error.hint = "; ".join(filter(None, (error.hint, advice)))
-            if repository.host_type == "github" and needs_new_token(format_with_hint(error)):
+            if handover.state.dialect.has_fine_grained_tokens and needs_new_token(format_with_hint(error)):
                 error.hint += f"; {format_token_advice(repository.server_url, repository.full_name)}"
             raise
         await self.auditor.audit(handover.state.repository)

@@ -16,6 +16,7 @@ from coterie.forge.events.pushes import Refs, read_refs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.forge_actions import ForgeActions, WorkflowStates
 from coterie.forge.repositories.subscription import Subscription
+from coterie_protocols.dialects import Dialect, get_moved_dialect
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -39,6 +40,11 @@ class MigrationState:
     assessments: dict[str, Assessment]
     forge_states: WorkflowStates
     rules: Sequence[RequiredCheck] | None
+
+    @property
+    def dialect(self) -> Dialect:
+        """The dialect of the recorded forge, which names the checks, even if this machine detects another one."""
+        return get_moved_dialect(self.repository.host_type)
 
     @property
     def repository(self) -> Repository:

@@ -20,6 +20,7 @@ from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.clock.people import UNKNOWN_USER
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.replica.queries.interface import ReplicaQueries
@@ -125,7 +126,7 @@ class ClaimResolver:
 
         config = self.jobs.build_config(attempt, workflow.submission)
         github, context = build_github_context(config, job.job), build_job_context(config, "")
-        has_account = repository.host_type not in ("git", "directory") and github.get("actor") != UNKNOWN_USER
+        has_account = repository.host_type in DIALECTS and github.get("actor") != UNKNOWN_USER
         if not has_account or submission.event in _EVENTS_WITHOUT_ACCOUNT:
             github |= {"actor": "", "actor_id": ""}
         if environment:

@@ -271,7 +271,7 @@ def _describe_failure(error: UserError, api: GitHubApi) -> str:
     if isinstance(error, _Refused):
         return error.message
     if isinstance(error, ApiError):
-        hint = "" if api.host.kind == "github" else f"; {ADMINISTRATOR_HINT}"
+        hint = f"; {ADMINISTRATOR_HINT}" if api.host.dialect.hides_permissions else ""
         return f"the polling machine's token may not read the permissions of users{hint}"
     return f"the polling machine's log has the reason ({error.code})"
 

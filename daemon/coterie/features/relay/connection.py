@@ -145,7 +145,7 @@ class RelayConnection:
         route = match and find_route(request.method, match[2])
         if not match or not route or not route.is_allowed(_READ_CONTENTS) or "/collaborators/" in path:
             return None
-        if grant.credential is None or grant.host is None or grant.host.kind != "github":
+        if grant.credential is None or grant.host is None or not grant.host.dialect.limits_anonymous_reads:
             return None
         try:
             status = await fetch_status(self.rules.create_api(), match[1])

@@ -15,6 +15,7 @@ from coterie.features.relay.handshake import RELAY_SERVICE, RelayReply, RelayReq
 from coterie.features.relay.server import HANDSHAKE_S_MAX, RelayServer
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie.node.ports.relay import TOKEN_PREFIX, JobToken, PermissionResolver
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.workflow.authority.token_permissions import get_default_permissions
@@ -55,7 +56,7 @@ class RelayTokenIssuer:
                 await resources.aclose()
             request.token = supplied or reply.token or TOKEN_PREFIX + secrets.token_hex(20)
             forward = partial(relays.forward, request)
-            has_forge = provenance.host_type not in ("git", "directory")
+            has_forge = provenance.host_type in DIALECTS
             token = JobToken(
                 request.token, reply.permissions, reply.remote, forward, has_forge, reply.problem, bool(supplied)
             )

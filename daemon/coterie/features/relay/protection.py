@@ -39,7 +39,7 @@ async def is_branch_protected(api: GitHubApi, full_name: str, branch: str, kinds
             return bool(is_protected)
         rules = await _list_values(api, full_name, f"rules/branches/{quote(branch)}", "type")
         return not rules or any(rule not in _PARTIAL_RULES or rule in kinds for rule in rules)
-    if api.host.kind == "github":
+    if api.host.dialect.has_rulesets:
         return "creation" in await _list_values(api, full_name, f"rules/branches/{quote(branch)}", "type")
     patterns = await _list_values(api, full_name, "branch_protections", "rule_name")
     # Gitea ignores the case of a rule that has no wildcards.
@@ -48,7 +48,7 @@ async def is_branch_protected(api: GitHubApi, full_name: str, branch: str, kinds
 
 async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) -> bool:
     """Return whether a rule restricts this creation, move or deletion of a tag. Raise ApiError on failure."""
-    if api.host.kind != "github":
+    if not api.host.dialect.has_rulesets:
         patterns = await _list_values(api, full_name, "tag_protections", "name_pattern")
         return any(matches_tag_pattern(update.ref.removeprefix("refs/tags/"), pattern) for pattern in patterns)
     restrictions = ("creation",) if not update.old else ("update", "non_fast_forward") if update.new else ("deletion",)
@@ -73,7 +73,7 @@ async def find_auto_merge(api: GitHubApi, full_name: str, branch: str) -> int | 
 
     Raise ApiError on failure.
     """
-    for pull in () if api.host.kind == "github" else await list_open_pull_requests(api, full_name):
+    for pull in await list_open_pull_requests(api, full_name) if api.host.dialect.keeps_auto_merge else ():
         is_affected = pull["state"] == "open" and not is_from_fork(pull) and get_head_branch(pull) == branch
         if is_affected and await has_auto_merge(api, full_name, int(pull["number"])):
             return int(pull["number"])

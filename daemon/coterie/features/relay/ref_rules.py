@@ -52,7 +52,7 @@ class RefRules:
     def api_authorization(self) -> str:
         """The Authorization header for API requests to the forge."""
         host, credential = self.grant.host, self.grant.credential
-        return f"{'Bearer' if host.kind == 'github' else 'token'} {credential.value}" if host and credential else ""
+        return f"{host.dialect.authorization_scheme} {credential.value}" if host and credential else ""
 
     @asynccontextmanager
     async def open_copy(self) -> AsyncGenerator[Quarantine]:
@@ -137,7 +137,7 @@ class RefRules:
         authorize_dependabot_ref(self.grant, update.ref)
         if self.grant.host is None:
             return
-        if self.grant.host.kind != "github" and any(map(str.isspace, update.ref)):
+        if self.grant.host.dialect.misreads_whitespace_in_refs and any(map(str.isspace, update.ref)):
             raise RelayError(
                 f"the job's token cannot change {update.ref!r}, because some versions of Gitea and Forgejo read a name "
                 "with whitespace as another one, or skip its protection rules; choose another name"

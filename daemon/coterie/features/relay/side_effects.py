@@ -30,7 +30,7 @@ TAG_WAIT_S_MAX: Final = 3.0
 async def reject_release_changes(rules: RefRules, updates: Sequence[RefUpdate]) -> None:
     """Deny a push that would publish a draft, or turn a release into one. Raise RelayError or ApiError."""
     host, full_name = rules.grant.host, rules.grant.repository.full_name
-    if host is None or host.kind == "github":
+    if host is None or not host.dialect.ties_releases_to_tags:
         return
     api = rules.create_api()
     for update in (update for update in updates if update.ref.startswith(TAG)):
@@ -54,7 +54,7 @@ async def announce_tags(rules: RefRules, updates: Sequence[RefUpdate]) -> None:
 
     The forge processes a push from a queue, so a job can create a draft after `reject_release_changes` has looked.
     """
-    if rules.grant.host is not None and rules.grant.host.kind != "github":
+    if rules.grant.host is not None and rules.grant.host.dialect.ties_releases_to_tags:
         for update in (update for update in updates if update.new and update.ref.startswith(TAG)):
             key = build_tag_push_key(update.ref.removeprefix(TAG), secrets.token_hex(4))
             await rules.grant.record_edit(key, update.new)
@@ -65,7 +65,7 @@ async def reject_empty_pull_request(rules: RefRules, base: str, head: str) -> No
 
     The forge may mark such a pull request as merged. GitHub rejects it by itself.
     """
-    if rules.grant.host is None or rules.grant.host.kind == "github":
+    if rules.grant.host is None or not rules.grant.host.dialect.detects_manual_merges:
         return
     async with rules.open_copy() as copy:
         tip, commit = await copy.read_ref(BRANCH + base), await copy.find_commit(head)
@@ -76,7 +76,7 @@ async def reject_empty_pull_request(rules: RefRules, base: str, head: str) -> No
 async def reject_retargeted_merge(rules: RefRules, number: int) -> None:
     """Deny a new base for a pull request that the forge would then merge into it. Raise RelayError or ApiError."""
     host, full_name = rules.grant.host, rules.grant.repository.full_name
-    if host is not None and host.kind != "github" and await has_auto_merge(rules.create_api(), full_name, number):
+    if host and host.dialect.keeps_auto_merge and await has_auto_merge(rules.create_api(), full_name, number):
         raise RelayError(f"pull request #{number} is set to merge automatically; to change its base, cancel that first")
 
 
@@ -86,7 +86,7 @@ async def check_reopening(rules: RefRules, number: int, fields: Document) -> Doc
     A closed pull request keeps its auto-merge, and a job may have pushed to its branch since.
     """
     host, full_name = rules.grant.host, rules.grant.repository.full_name
-    if host is None or host.kind == "github" or fields.get("state") in (None, "closed"):
+    if host is None or not host.dialect.keeps_auto_merge or fields.get("state") in (None, "closed"):
         return fields
     api = rules.create_api()
     item = (await api.get(f"/repos/{full_name}/issues/{number}")).json_object()
@@ -103,7 +103,7 @@ async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], co
     Raise RelayError, ApiError or GitFailed.
     """
     host, full_name = rules.grant.host, rules.grant.repository.full_name
-    if host is None or host.kind == "github":
+    if host is None or not host.dialect.detects_manual_merges:
         return
     moves = [await copy.peel(update) for update in updates if update.new and update.ref.startswith(BRANCH)]
     resets = {item.ref: item.new for item in moves if item.old and await copy.is_on_branch_or_tag(item.new)}
@@ -121,7 +121,7 @@ async def reject_emptying_push(rules: RefRules, updates: Sequence[RefUpdate], co
 
 async def wait_for_tag(rules: RefRules, tag: str, commit: str) -> None:
     """Wait until the forge has processed the push of a tag, which publishes any draft for it. May raise ApiError."""
-    if rules.grant.host is not None and rules.grant.host.kind != "github":
+    if rules.grant.host is not None and rules.grant.host.dialect.ties_releases_to_tags:
         deadline = trio.current_time() + TAG_WAIT_S_MAX
         finder = PusherFinder(rules.create_api(), rules.grant.repository.full_name, {}, deadline)
         await finder.find(TAG + tag, NULL_SHA, commit)

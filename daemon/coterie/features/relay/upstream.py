@@ -30,7 +30,6 @@ _RESPONSE_HEADERS: Final = (
     *(f"x-ratelimit-{name}" for name in ("limit", "remaining", "reset", "resource", "used")),
 )
 _AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
-_GITHUB_CONTENT: Final = "githubusercontent.com"
 _HTTPS_SERVER: Final = re.compile(r"https://([a-z0-9.:-]+)/")
 _RESERVED_PARAMETERS: Final = frozenset({"sudo", "token", "access_token", "_method", "callback"})
 """They change the user or the method, or wrap the answer in JavaScript, which the relay could not filter."""
@@ -113,7 +112,7 @@ def require_unambiguous_path(path: str) -> None:
 
 def _is_download_url(url: str, host: Host) -> bool:
     server = urlsplit(host.web).netloc.lower()
-    domains = (server, _GITHUB_CONTENT) if host.kind == "github" else (server,)
+    domains = (server, *host.dialect.download_domains)
     match = _HTTPS_SERVER.match(url)
     return match is not None and any(f".{match[1]}".endswith(f".{domain}") for domain in domains)
 

@@ -63,7 +63,7 @@ class PolledJobQueue:
 
     async def _count_waiting_jobs(self) -> int:
         """Count the unassigned jobs that this queue's runners could take."""
-        if self._scope.host.kind == "forgejo":
+        if self._scope.host.dialect.has_runner_jobs_route:
             with (await self._api.get(f"{self._runners_path}/jobs", {"labels": self._label})).read() as jobs:
                 return sum(
                     self._matches_labels(job.get("runs_on")) for job in jobs or () if job.get("status") == "waiting"
@@ -76,19 +76,20 @@ class PolledJobQueue:
 
     async def prepare(self, runner: str) -> RunnerLaunch:
         """Register an ephemeral runner. These forges do not require unique names."""
-        kind, labels = self._scope.host.kind, [f"{self._label}:{HOST_EXECUTOR}"]
-        created = await (self._register_at_forgejo(runner) if kind == "forgejo" else self._register_at_gitea(runner))
+        host, labels = self._scope.host, [f"{self._label}:{HOST_EXECUTOR}"]
+        register = self._register_by_rest if host.dialect.registers_runners_by_rest else self._register_with_token
+        created = await register(runner)
         try:
             credentials = {"id": int(created["id"]), "uuid": created["uuid"], "name": runner, "token": created["token"]}
         except (KeyError, TypeError, ValueError):
             raise ApiError(f"{self._scope.host.name} returned an incomplete runner registration") from None
         registration = {**credentials, "address": self._scope.host.web, "labels": labels, "ephemeral": True}
-        return RunnerLaunch({"kind": kind}, json.dumps(registration))
+        return RunnerLaunch({"kind": host.kind}, json.dumps(registration))
 
-    async def _register_at_forgejo(self, runner: str) -> Any:
+    async def _register_by_rest(self, runner: str) -> Any:
         return (await self._api.send("POST", self._runners_path, {"name": runner, "ephemeral": True})).json()
 
-    async def _register_at_gitea(self, runner: str) -> Any:
+    async def _register_with_token(self, runner: str) -> Any:
         if not self._registration_token:
             token_response = await self._api.send("POST", f"{self._runners_path}/registration-token")
             self._registration_token = str(require_field(token_response, "token"))
@@ -111,8 +112,8 @@ class PolledJobQueue:
         return response.json_object().get("runner")
 
     async def list_runners(self) -> Sequence[RegisteredRunner]:
-        """Return all runners in the scope. Gitea does not paginate this list."""
-        if self._scope.host.kind == "gitea":
+        """Return all runners in the scope."""
+        if not self._scope.host.dialect.paginates_runners:
             with (await self._api.get(self._runners_path)).read() as document:
                 return [_parse_runner(runner) for runner in document["runners"] or ()]
         return await self._api.list_all(self._runners_path, _parse_runner)

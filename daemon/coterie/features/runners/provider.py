@@ -22,9 +22,10 @@ from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError
 from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.credentials.tokens import Token, find_token, list_token_variables
-from coterie.forge.hosts import ForgeKind, detect_forge
+from coterie.forge.hosts import detect_forge
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.dialects import ForgeKind
 from coterie_protocols.errors import UserError
 
 
@@ -64,7 +65,7 @@ class RunnerProvider:
         if token is None and self._app is not None and self._app.serves(host):
             return await self._app.get_token(self.scope.name, host, http)
         if token is None:
-            login = ", or log in: gh auth login --scopes admin:org" if host.kind == "github" else ""
+            login = ", or log in: gh auth login --scopes admin:org" if host.dialect.has_gh_login else ""
             raise UserError(f"no token for {host.name}", f"set {list_token_variables(host)[-1]}{login}")
         return token
 
@@ -111,7 +112,7 @@ class RunnerProvider:
             self._autoscaler = None
 
     def _create_queue(self, scope: RunnerScope, api: GitHubApi, http: httpx.AsyncClient) -> JobQueue:
-        if scope.host.kind != "github":
+        if not scope.host.dialect.has_scale_sets:
             return PolledJobQueue(scope, api, http, self.config.label, self._name_prefix)
         service = ActionsService(scope, api, http, unix_ms)
         return ScaleSet(service, self.config.label, self._listener, on_wait=self._record_wait_reason)

@@ -86,7 +86,7 @@ async def require_private(scope: RunnerScope, api: "GitHubApi", group: int = DEF
     """Raise NotAllowed if public repositories, and therefore anyone's pull request, could use the runners."""
     if scope.repository:
         is_open = not (await api.get(scope.path)).json_object().get("private", False)
-    elif scope.host.kind == "github":
+    elif scope.host.dialect.has_runner_groups:
         is_open = await _allows_public_repositories(scope, api, group)
     else:
         is_open = await _has_public_repository(scope, api)
@@ -115,7 +115,7 @@ async def _has_public_repository(scope: RunnerScope, api: "GitHubApi") -> bool:
 
 async def require_organization(scope: RunnerScope, api: "GitHubApi") -> None:
     """Raise UserError if the scope is a personal GitHub account, which cannot have runners."""
-    if scope.repository or scope.host.kind != "github":
+    if scope.repository or scope.host.dialect.has_personal_runners:
         return
     account = (await api.get(f"/users/{scope.owner}")).json_object()
     if account.get("type", "Organization") != "Organization":

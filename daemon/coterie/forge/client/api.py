@@ -20,6 +20,7 @@ from coterie.forge.client.responses import ApiError, ApiResponse, GraphQLRespons
 from coterie.forge.client.transport import ATTEMPTS_MAX, RATE_LIMIT_WAIT_S_MAX, ApiRequest, ApiTransport
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 
 T = TypeVar("T")
@@ -27,7 +28,7 @@ T = TypeVar("T")
 JSON: Final = "application/vnd.github+json"
 RAW: Final = "application/vnd.github.raw+json"
 """The `accept` value that requests a file's raw content instead of its JSON description."""
-PAGE_ITEMS: Final = {"github": 100, "gitea": 50, "forgejo": 50}
+PAGE_ITEMS: Final = {kind: dialect.page_items for kind, dialect in DIALECTS.items()}
 """The maximum page size of each forge. A Gitea administrator can configure a different one."""
 COUNTED_PAGES_MAX: Final = 100
 """The most pages that are read of a list that has a total count but no links."""
@@ -90,7 +91,7 @@ class GitHubApi:
     ) -> None:
         self.host = host
         self.token = token
-        self.limits = limits or RateLimiter(is_unlimited_by_default=host.kind != "github")
+        self.limits = limits or RateLimiter(is_unlimited_by_default=not host.dialect.has_rate_limits)
         self._transport = ApiTransport(host, token, http, self.limits, max_wait_s, clock, rng)
 
     @property
@@ -129,11 +130,11 @@ class GitHubApi:
 
         If `is_capped`, raise ApiError beyond COUNTED_PAGES_MAX, so that a part is never taken for the whole list.
         """
-        size = {"per_page" if self.host.kind == "github" else "limit": PAGE_ITEMS[self.host.kind]}
+        size = {self.host.dialect.page_size_parameter: PAGE_ITEMS[self.host.kind]}
         response = await self.get(path, {**size, **(params or {})})
         yield response
-        if self.host.kind != "github" and not response.find_link("next"):
-            for number in range(2, response.count_pages() + 1):  # some of Gitea's lists have only a total count
+        if not self.host.dialect.has_reliable_page_links and not response.find_link("next"):
+            for number in range(2, response.count_pages() + 1):
                 if is_capped and number > COUNTED_PAGES_MAX:
                     raise ApiError(
                         f"cannot read all of {path}: the list has more than {COUNTED_PAGES_MAX} pages",
@@ -142,7 +143,7 @@ class GitHubApi:
                     )
                 yield await self.get(path, {**size, **(params or {}), "page": number})
         while next_url := response.find_link("next"):
-            if self.host.kind != "github":  # Gitea builds its links from ROOT_URL, which may not be the URL in use
+            if not self.host.dialect.has_reliable_page_links:
                 next_url = f"{response.url.partition('?')[0]}?{next_url.partition('?')[2]}"
             response = await self.get(next_url)
             yield response

@@ -65,7 +65,7 @@ class ForgeClients:
     ) -> GitHubApi:
         """Return the client under `key`, after replacing it if it has another token."""
         if key not in self._apis or self._apis[key].token != token:
-            budget = budget if host.kind == "github" else WriteBudget()  # elsewhere, statuses are unlimited
+            budget = budget if host.dialect.has_rate_limits else WriteBudget()
             limits = RateLimiter(RESERVED_FRACTION, write_budget=budget, waits_for_budget=False)
             limits = self._limits.setdefault((host.name, account), limits)
             self._apis[key] = GitHubApi(host, token, self._get_http(), limits=limits)

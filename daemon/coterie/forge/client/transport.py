@@ -29,7 +29,6 @@ from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
 from coterie_protocols.backoff import compute_backoff
 
-API_VERSION: Final = "2022-11-28"
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 REDIRECTS_MAX: Final = 5
 ATTEMPTS_MAX: Final = 4
@@ -149,11 +148,9 @@ class ApiTransport:
                 return ApiResponse(stream.status_code, request.url, dict(stream.headers), bytes(body))
 
     def _build_headers(self, request: ApiRequest) -> dict[str, str]:
-        headers = {"Accept": request.accept, **request.conditions}
-        if self.host.kind == "github":
-            headers["X-GitHub-Api-Version"] = API_VERSION
+        headers = {"Accept": request.accept, **request.conditions, **self.host.dialect.api_headers}
         if self.token:
-            headers["Authorization"] = f"{'Bearer' if self.host.kind == 'github' else 'token'} {self.token.value}"
+            headers["Authorization"] = f"{self.host.dialect.authorization_scheme} {self.token.value}"
         if request.body is not None:
             headers["Content-Type"] = "application/json"
         return headers

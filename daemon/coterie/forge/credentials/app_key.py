@@ -61,7 +61,7 @@ class AppKey:
 
     def serves(self, host: Host) -> bool:
         """Return whether the App may authenticate to a host. Any other host could replay the JWT to the App's own."""
-        return host.kind == "github" and self.server_url in ("", host.web)
+        return host.dialect.has_apps and self.server_url in ("", host.web)
 
     async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
         """Return an installation token for the repository's owner. `repository` may also be an organization.

@@ -26,9 +26,6 @@ HOST_PREFIX: Final = "COTERIE_TOKEN_"
 _TOKEN_FORM: Final = "/settings/personal-access-tokens/new"
 _REFUSAL: Final = re.compile("Bad credentials|not accessible by personal access token|lacks (?:a permission|the scope)")
 _TOKEN: Final = re.compile(r"[!-~]+")
-_GITHUB: Final = ("GH_TOKEN", "GITHUB_TOKEN")
-_ENTERPRISE: Final = ("GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN")
-_OTHER_FORGES: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN",)}
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -55,9 +52,8 @@ class Token:
 def list_token_variables(host: Host) -> tuple[str, ...]:
     """Return the environment variables that may hold a host's token, in order of precedence."""
     host_variable = HOST_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", host.name)
-    if host.kind != "github":
-        return host_variable, *_OTHER_FORGES[host.kind]
-    return host_variable, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
+    is_cloud = host.name == "github.com" or host.name.endswith(".ghe.com")
+    return host_variable, *(host.dialect.token_variables if is_cloud else host.dialect.self_hosted_token_variables)
 
 
 def build_token_url(server_url: str, full_name: str, *, administration: str = "read") -> str:
@@ -95,7 +91,7 @@ async def find_token(host: Host, environment: Mapping[str, str]) -> Token | None
     for name in list_token_variables(host):
         if value := environment.get(name, "").strip():
             return parse_token(value, name)
-    if host.kind != "github":
+    if not host.dialect.has_gh_login:
         return None
     value = await trio.to_thread.run_sync(read_gh_token, host.name, abandon_on_cancel=True)
     return Token(value, "gh auth token") if value else None
@@ -118,5 +114,5 @@ def build_git_authorization(host: Host, token: Token | None) -> str:
     """Return the Authorization header for git requests to a forge, or an empty string without a token."""
     if token is None:
         return ""
-    pair = f"x-access-token:{token.value}" if host.kind == "github" else f"{token.value}:x-oauth-basic"
+    pair = host.dialect.git_credentials.format(token=token.value)
     return f"Basic {base64.b64encode(pair.encode()).decode()}"

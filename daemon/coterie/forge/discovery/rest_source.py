@@ -8,14 +8,7 @@ from typing import Any, Final
 from coterie.forge.client.api import RAW, GitHubApi
 from coterie.forge.client.responses import ApiError, NoSuchOwner, RateLimited
 from coterie.forge.discovery.models import ListedRepository, RepositoryFile, ScanMode, parse_entries
-from coterie.forge.hosts import ForgeKind
 
-WORKFLOW_DIRS: Final[Mapping[ForgeKind, tuple[str, ...]]] = {
-    "github": (".github/workflows",),
-    "gitea": (".gitea/workflows", ".github/workflows"),
-    "forgejo": (".forgejo/workflows", ".gitea/workflows", ".github/workflows"),
-}
-"""The directories that each forge searches for workflows. The first one that exists is used."""
 NOT_FOUND: Final = 404
 _NEWEST_FIRST: Final = {"sort": "pushed", "direction": "desc"}
 
@@ -61,7 +54,7 @@ class RestSource:
     async def fetch_content(self, repository: ListedRepository, file: RepositoryFile) -> bytes:
         """Download a file. Raise ApiError on failure."""
         path = f"/repos/{repository.full_name}/git/blobs/{file.oid}"
-        if self._api.host.kind == "github":
+        if self._api.host.dialect.has_raw_blobs:
             return (await self._api.get(path, accept=RAW)).body
         return base64.b64decode((await self._api.get(path)).json_object().get("content") or "")
 
@@ -71,7 +64,7 @@ class RestSource:
         Organizations and users have different endpoints.
         """
         name = self._owner
-        if self._api.host.kind != "github":
+        if self._api.host.dialect.needs_repository_search:
             owner = await self._get_or_none(f"/orgs/{name}") or await self._get_or_none(f"/users/{name}")
             if owner is None:
                 raise NoSuchOwner(self._api.host.name, name)
@@ -95,7 +88,7 @@ class RestSource:
             return None
 
     async def _list_files(self, repository: ListedRepository) -> tuple[RepositoryFile, ...]:
-        for directory in WORKFLOW_DIRS[self._api.host.kind]:
+        for directory in self._api.host.dialect.workflow_dirs:
             try:
                 entries = (await self._api.get(f"/repos/{repository.full_name}/contents/{directory}")).json()
             except ApiError as error:

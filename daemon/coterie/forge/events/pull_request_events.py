@@ -64,7 +64,7 @@ class PullRequestEvents:
         Gitea and Forgejo report the current tip of the branch, to which its owner can still push. A merged pull request
         needs no approval, so its head must have nothing that was not merged.
         """
-        if self.api.host.kind == "github" or pull_request["state"] == "open":
+        if not self.api.host.dialect.moves_closed_heads or pull_request["state"] == "open":
             return pull_request
         git, number = self.workflows.git, int(pull_request["number"])
         await self._fetch_refs(number)
@@ -84,9 +84,9 @@ class PullRequestEvents:
 
     async def _fetch_head(self, number: int, pull_request: Document) -> str:
         """Fetch a pull request's head commit and return it. Only GitHub also publishes a merge commit."""
-        is_open_on_github = self.api.host.kind == "github" and pull_request["state"] == "open"
+        has_merge_ref = self.api.host.dialect.has_merge_refs and pull_request["state"] == "open"
         head = parse_commit_id(pull_request["head"]["sha"])
-        if is_open_on_github or not await self._has_commit(head):
+        if has_merge_ref or not await self._has_commit(head):
             await self._fetch_refs(number)
         return await self._require_commit(number, head)
 

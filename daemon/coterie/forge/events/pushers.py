@@ -93,7 +93,7 @@ class PusherFinder:
         return self.logins[update]
 
     async def _wait_for_entry(self, update: RefUpdate, before: str, deadline: float) -> str:
-        is_expected = self.api.host.kind != "github" or not update.ref.startswith(TAG)  # GitHub logs only branches
+        is_expected = self.api.host.dialect.logs_tag_pushes or not update.ref.startswith(TAG)
         while not (login := await self._search(update, before)):
             if not is_expected or trio.current_time() >= deadline:
                 break
@@ -120,15 +120,15 @@ class PusherFinder:
 
     async def _iter_updates(self, ref: str) -> AsyncGenerator[tuple[str, str]]:
         """Yield the commit and the user of each recent update of a ref, newest first."""
-        is_github, base, pages_left = self.api.host.kind == "github", f"/repos/{self.full_name}", PAGES_MAX
-        path, params = (f"{base}/activity", {"ref": ref}) if is_github else (f"{base}/activities/feeds", {})
+        is_by_ref, base, pages_left = self.api.host.dialect.has_ref_activity, f"/repos/{self.full_name}", PAGES_MAX
+        path, params = (f"{base}/activity", {"ref": ref}) if is_by_ref else (f"{base}/activities/feeds", {})
         async with aclosing(self.api.iter_pages(path, params)) as pages:
             async for page in pages:
                 with page.read() as document:
                     entries = [dict(entry) for entry in document or ()]
                 for entry in entries:
-                    if after := get_string_at(entry, "after") if is_github else _read_gitea_update(entry, ref):
-                        key = "actor" if is_github else "act_user"
+                    if after := get_string_at(entry, "after") if is_by_ref else _read_gitea_update(entry, ref):
+                        key = "actor" if is_by_ref else "act_user"
                         login = get_string_at(entry, key, "login") or UNKNOWN_USER
                         self.ids[login] = get_account_id(entry.get(key))
                         yield after, login

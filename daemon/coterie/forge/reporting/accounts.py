@@ -50,7 +50,7 @@ class ReportingAccounts:
             hint = f"set {list_token_variables(host)[-1]} in the daemon's environment"
             raise ApiError(f"no token for {host.name}", hint, ApiResponse(401, host.api))
         budget = self.budgets.get_for_token(host.name, token.digest)
-        limits = RateLimiter(is_unlimited_by_default=host.kind != "github", write_budget=budget)
+        limits = RateLimiter(is_unlimited_by_default=not host.dialect.has_rate_limits, write_budget=budget)
         return CommitStatusSender(self._get_api(host, token, limits), self.has_comments)
 
     async def _detect_host(self, host: Host) -> Host:

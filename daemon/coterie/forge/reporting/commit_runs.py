@@ -4,6 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.replica.queries.runs import RunQueries
@@ -49,7 +50,7 @@ def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> 
     if match is None or not (provenance.is_fetched if provenance else repositories.is_submitted_by_poller(original)):
         return None
     record = repositories.get(provenance.repository_id) if provenance else None
-    if record is not None and (record.state or record.host_type in ("git", "directory")):
+    if record is not None and (record.state or record.host_type not in DIALECTS):
         return None
     host, *path = (record.name if record else origin.file[0]).rsplit("/", 2)
     added_id = record.id if record and record.mode == "added" else ""

@@ -133,8 +133,8 @@ class CommitStatusSender:
 
         Return its URL, or an empty string if no comment is needed or the token may not write one.
         """
-        run = commit_report.reports[0].run
-        is_possible = self.has_comments and self.api.host.kind == "github" and self.api.writes_left > RESERVED_WRITES
+        api, run = self.api, commit_report.reports[0].run
+        is_possible = self.has_comments and api.host.dialect.has_commit_comments and api.writes_left > RESERVED_WRITES
         if not is_possible or run.ended_at is None or not find_decisive_failures(run):
             return ""
         steps = await commit_report.fetch_steps(run.run)

@@ -22,10 +22,10 @@ from coterie.forge.reporting.reporter import CommentUpdater, CommitReporter
 from coterie.forge.reporting.senders import ReportSender
 from coterie.forge.reporting.wanted import RunViews
 from coterie.forge.repositories.access import RepositoryAccess
-from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.node.interface import Node
 from coterie.system.error_boundaries import keep_running
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository
 
@@ -102,7 +102,7 @@ class CommitReportingService:
             repository.id
             for repository in self.node.coterie.repositories
             if repository.mode == "added"
-            and repository.host_type in FORGE_TYPES
+            and repository.host_type in DIALECTS
             and self.node.me in read_pollers(self.node, repository)
         }
 

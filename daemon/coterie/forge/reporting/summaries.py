@@ -48,9 +48,8 @@ def format_summary(
 
 def _format_location(annotation: Annotation, commit: Commit, host: Host) -> str:
     """Return a Markdown link to the annotated line in this commit."""
-    route = "blob" if host.kind == "github" else "src/commit"
     line = f"#L{annotation.line}" if annotation.line else ""
-    url = f"{host.web}/{commit.repository}/{route}/{commit.sha}/{quote(annotation.file)}{line}"
+    url = f"{host.web}/{commit.repository}/{host.dialect.file_route}/{commit.sha}/{quote(annotation.file)}{line}"
     return f" [{_format_code(annotation.file)}{f':{annotation.line}' if annotation.line else ''}]({url})"
 
 

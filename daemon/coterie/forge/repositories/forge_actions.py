@@ -85,7 +85,7 @@ class ForgeActions:
         return (await self.api.get(f"/repos/{self.full_name}")).json_object().get("has_actions") is False
 
     async def _is_turned_off_on_github(self) -> bool:
-        settings = await self._fetch_optional("permissions") if self.api.host.kind == "github" else None
+        settings = await self._fetch_optional("permissions") if self.api.host.dialect.has_actions_settings else None
         return settings is not None and settings.json_object().get("enabled") is False
 
     async def list_workflows(self) -> dict[str, ForgeState] | None:
@@ -111,7 +111,7 @@ class ForgeActions:
     async def list_newest_runs(self, files: Sequence[str]) -> list[ForgeRun]:
         """Return the newest runs of some workflows, as far as the forge shows them."""
         runs: list[ForgeRun] = []
-        for file in files if self.api.host.kind == "github" else files[:1]:
+        for file in files if self.api.host.dialect.lists_runs_by_workflow else files[:1]:
             if (response := await self._fetch_newest_runs(file, NEWEST_RUNS_MAX)) is not None:
                 with response.read() as page:
                     runs += map(_read_run, page["workflow_runs"] or ())
@@ -119,7 +119,7 @@ class ForgeActions:
 
     async def _fetch_newest_runs(self, file: str, count: int) -> ApiResponse | None:
         """Fetch a page of a workflow's runs. Gitea lists those of all workflows instead."""
-        if self.api.host.kind == "github":
+        if self.api.host.dialect.lists_runs_by_workflow:
             return await self._fetch_optional(f"workflows/{quote(file)}/runs", {"per_page": count})
         return await self._fetch_optional("runs", {"limit": count, "page": 1})
 
@@ -146,7 +146,7 @@ class ForgeActions:
         try:
             await self.api.send("POST", f"/repos/{self.full_name}/statuses/{NULL_SHA}", {})
         except ApiError as error:
-            if is_denied(error) and (error.status == 403 or self.api.host.kind == "github"):
+            if is_denied(error) and (error.status == 403 or self.api.host.dialect.hides_status_denials):
                 message = f"the token cannot write commit statuses, so no check would arrive: {error.message}"
                 raise ApiError(message, "give it that permission, or pass another with --with-token") from None
             if error.status not in (404, 422, 500):  # Gitea's answer for an unknown commit is 500

@@ -49,8 +49,8 @@ async def fetch_status(api: GitHubApi, full_name: str, host_id: str = "") -> Rep
 
     If `host_id` is given, another repository that took over the name does not count.
     """
-    paths = [f"/repos/{full_name}", *([f"/repositories/{host_id}"] if host_id and api.host.kind != "github" else ())]
-    for path in paths:
+    by_id = [f"/repositories/{host_id}"] if host_id and api.host.dialect.needs_lookup_by_id else []
+    for path in (f"/repos/{full_name}", *by_id):
         try:
             response = await api.get(path)
         except ApiError as error:
@@ -141,9 +141,8 @@ async def list_pull_requests(
     The list of closed ones continues until a page has none that `is_new`. Raise ApiError on any other failure.
     """
     path = f"/repos/{full_name}/pulls"
-    newest = {"sort": "updated", "direction": "desc"} if api.host.kind == "github" else {"sort": "recentupdate"}
     pages = OPEN_PULL_REQUESTS_MAX // PAGE_ITEMS[api.host.kind]
-    opened = await _list(api, path, {"state": "open", **newest}, pages)
+    opened = await _list(api, path, {"state": "open", **api.host.dialect.recently_updated_first}, pages)
     closed_pages = NEW_CLOSED_PULL_REQUESTS_MAX // RECENT_ITEMS
     # Both forges sort by creation by default, so comments on old pull requests cannot displace new ones.
     closed = await _list(
@@ -173,7 +172,7 @@ async def list_releases(
 
 
 def _limit_page(api: GitHubApi) -> dict[str, int]:
-    return {"per_page" if api.host.kind == "github" else "limit": RECENT_ITEMS}
+    return {api.host.dialect.page_size_parameter: RECENT_ITEMS}
 
 
 async def _list(

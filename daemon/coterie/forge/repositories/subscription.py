@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from coterie.actions.runner.actions.action_sources import PrivateRemote
 from coterie.cluster.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.client.api import GitHubApi
-from coterie.forge.discovery.rest_source import WORKFLOW_DIRS
 from coterie.forge.events.pushes import BRANCH, TAG
 from coterie.forge.events.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
@@ -93,7 +92,7 @@ class Subscription:
 
     @property
     def workflow_dirs(self) -> tuple[str, ...]:
-        return WORKFLOW_DIRS[self.api.host.kind] if self.api else (WORKFLOWS_DIR,)
+        return self.api.host.dialect.workflow_dirs if self.api else (WORKFLOWS_DIR,)
 
     @property
     def served_events(self) -> frozenset[str]:

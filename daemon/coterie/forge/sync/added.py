@@ -17,7 +17,7 @@ from coterie.cluster.workflow_modes import read_modes
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.clients import ForgeClients
 from coterie.forge.credentials.tokens import Token
-from coterie.forge.hosts import ForgeKind, Host, Owner, apply_kind, parse_host
+from coterie.forge.hosts import Host, Owner, apply_kind, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.directories import find_default_branch
@@ -29,13 +29,13 @@ from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
 from coterie.formats.hosts import is_loopback_host
 from coterie.node.interface import Node
+from coterie_protocols.dialects import DIALECTS, ForgeKind
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.scheduling.repositories import Repository
 
 STATUS_S_MAX: Final = 30.0
 """How long a forge's answer about a repository's name is relied on."""
-FORGE_TYPES: Final = frozenset({"github", "gitea", "forgejo"})
 NO_TOKEN_NOTICE: Final = (
     "its poller has no token, so commits may get no statuses; store one with `coterie repository add --with-token`"
 )
@@ -68,7 +68,7 @@ class AddedRepositories:
             return None
         if (entry := self.entries.get(repository.id)) is not None:
             return entry
-        if repository.host_type not in FORGE_TYPES or not repository.host_id:
+        if repository.host_type not in DIALECTS or not repository.host_id:
             return None
         try:
             host = parse_host(repository.server_url, self.clients.environment)

@@ -24,12 +24,13 @@ from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_queries import fetch_statuses
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
+from coterie.forge.sync.added import AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.node.interface import Node
 from coterie.system.changes import Watcher
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.claims.assignment import rank
@@ -241,7 +242,9 @@ class AddedPoller:
         batches: dict[object, list[Target]] = {}
         for repository, entry in targets:
             owner = entry.location, entry.token, repository.full_name.partition("/")[0].lower()
-            batches.setdefault(owner if entry.host_type == "github" else repository.id, []).append((repository, entry))
+            dialect = DIALECTS.get(entry.host_type)
+            key = owner if dialect and dialect.has_graphql else repository.id
+            batches.setdefault(key, []).append((repository, entry))
         return list(batches.values())
 
     async def _poll_in_background(self, batch: Sequence[Target]) -> None:
@@ -255,7 +258,7 @@ class AddedPoller:
             self._changes.notify([None])
 
     def _get_interval_s(self, entry: AddedEntry) -> float:
-        if entry.host_type not in FORGE_TYPES:
+        if entry.host_type not in DIALECTS:
             return self.interval_s
         default_s = max(self.interval_s, PUBLIC_HOST_INTERVAL_S if is_public_host(entry.location) else 0.0)
         return self.forge_interval_s or default_s
@@ -265,7 +268,7 @@ class AddedPoller:
         versions: dict[str, str] = {}
         try:
             with contain_errors():
-                if batch[0][1].host_type in FORGE_TYPES:
+                if batch[0][1].host_type in DIALECTS:
                     api = await self.added.get_api(*batch[0])
                     by_host_id = await fetch_statuses(
                         api, {entry.host_id: repository.full_name for repository, entry in batch}

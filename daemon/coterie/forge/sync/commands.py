@@ -25,11 +25,11 @@ from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watcher import RepositoryWatcher
-from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.listing import WARNINGS
 from coterie.forge.sync.locations import Location, locate
 from coterie.forge.sync.poller import build_cursors
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
 from coterie_protocols.workflow.secrets.secret_validation import BadValue
@@ -70,7 +70,7 @@ class RepositoryCommands:
         known = [
             Location(record, entry)
             for entry in added.entries
-            if entry.host_type in FORGE_TYPES and (record := node.coterie.repositories.get(entry.id))
+            if entry.host_type in DIALECTS and (record := node.coterie.repositories.get(entry.id))
         ]
         location = await locate(text, name, token, node.me, added.clients, known)
         async with self._lock:
@@ -120,7 +120,7 @@ class RepositoryCommands:
             return state.subscription.repository
 
     def _choose_comment_commands(self, new: Repository, recorded: Repository | None, choice: bool | None) -> Repository:
-        if choice and new.host_type not in FORGE_TYPES:
+        if choice and new.host_type not in DIALECTS:
             raise UserError(f"{new.name} has no pull requests to comment on", "omit --comment-commands")
         value = recorded.comment_commands if recorded else ""
         if choice is not None and not (choice and value.isdecimal()):

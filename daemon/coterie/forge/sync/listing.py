@@ -15,6 +15,7 @@ from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.sync.added_poller import READY, read_pollers
 from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
@@ -90,7 +91,8 @@ def build_repository_view(
 
 def add_token_advice(problem: str, repository: Repository) -> str:
     """Return a problem, with a link to GitHub's token form if a new token would solve it."""
-    if repository.host_type != "github" or not needs_new_token(problem):
+    dialect = DIALECTS.get(repository.host_type)
+    if dialect is None or not dialect.has_fine_grained_tokens or not needs_new_token(problem):
         return problem
     return f"{problem}; {format_token_advice(repository.server_url, repository.full_name)}"
 

@@ -19,7 +19,7 @@ from coterie.forge.credentials.tokens import (
     needs_new_token,
     parse_token,
 )
-from coterie.forge.hosts import Host, parse_host
+from coterie.forge.hosts import Host, is_undetected, parse_host
 from coterie.forge.repositories.directories import derive_repository_name
 from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitReadError, open_repository
@@ -122,13 +122,13 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
     tokens = {(item.entry.location, item.repository.full_name.lower()): item.entry.token for item in known}
     token = token or tokens.get((host.web, full_name.lower()), "")
     api = await clients.get(host, parse_token(token, STORED_TOKEN) if token else None, full_name)
-    is_guess = host.is_assumed and api.host.kind == "github"
+    is_guess = is_undetected(host, api.host)
     try:
         status = await fetch_status(api, full_name)
     except ApiError as error:
         if is_guess and not (error.response and "x-github-request-id" in error.response.headers):
             return None
-        if api.host.kind == "github" and needs_new_token(f"{error.message} {error.hint}"):
+        if api.host.dialect.has_fine_grained_tokens and needs_new_token(f"{error.message} {error.hint}"):
             error.hint = f"{error.hint}; {format_token_advice(api.host.web, full_name)}"
         raise
     if status is None:
@@ -137,8 +137,9 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
         hint = format_access_hint(api.host, api.token)
         if api.token is not None and api.token.source == APP_SOURCE:
             hint = "check the name, and install the GitHub App on that repository"
-        elif api.host.kind == "github":
-            hint += "" if api.token else "; a GitHub App works too, see `coterie github app --help`"
+        elif api.host.dialect.has_fine_grained_tokens:
+            suggests_app = api.host.dialect.has_apps and api.token is None
+            hint += "; a GitHub App works too, see `coterie github app --help`" if suggests_app else ""
             hint += f"; {format_token_advice(api.host.web, full_name)}"
         raise NotFound(f"{api.host.name}/{full_name} was not found", hint)
     repository = describe_on_forge(api.host, status)
@@ -148,7 +149,7 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
 def format_access_hint(host: Host, token: Token | None) -> str:
     if token is not None:
         return f"check the name, and that the token from {token.source} can read the repository"
-    login = "run `gh auth login` as the daemon's user, or " if host.kind == "github" else ""
+    login = "run `gh auth login` as the daemon's user, or " if host.dialect.has_gh_login else ""
     variable = list_token_variables(host)[1]
     return f"if it is private, {login}pass a token with --with-token; {variable} counts only when the daemon starts"
 

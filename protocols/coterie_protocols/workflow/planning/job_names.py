@@ -1,13 +1,14 @@
 """The name that a forge's own Actions give to a job."""
 
+from coterie_protocols.dialects import get_moved_dialect
 from coterie_protocols.workflow.expressions.values import to_text
 from coterie_protocols.workflow.model import Json, PlannedJob
 
 
 def format_job_name(job: PlannedJob, host_type: str) -> str:
-    """Gitea and Forgejo list all matrix values, sorted by key and formatted by Go. A plan has GitHub's names."""
+    """Convert the name in a plan, which is GitHub's."""
     suffix = job.id.removeprefix(job.job)
-    if host_type == "github" or not job.matrix or not job.name.endswith(suffix):
+    if not get_moved_dialect(host_type).sorts_matrix_values or not job.matrix or not job.name.endswith(suffix):
         return job.name
     return f"{job.name.removesuffix(suffix)} ({', '.join(_format_go(job.matrix[key]) for key in sorted(job.matrix))})"
 

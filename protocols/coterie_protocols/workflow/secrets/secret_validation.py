@@ -6,14 +6,14 @@ Source: docs.github.com, "Secrets reference" and "Variables reference".
 import re
 from typing import Final
 
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 
 VALUE_BYTES_MAX: Final = 48 * 1024
 ENVIRONMENT_CHARS_MAX: Final = 255
 TOKEN_NAME: Final = "GITHUB_TOKEN"
 """The secret that GitHub generates automatically. In Coterie, the user supplies it if steps need to call GitHub."""
-_TOKEN_ALIASES: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN", "GITEA_TOKEN")}
-FORGE_TOKEN_NAMES: Final = frozenset(name for names in _TOKEN_ALIASES.values() for name in names)
+FORGE_TOKEN_NAMES: Final = frozenset(name for dialect in DIALECTS.values() for name in dialect.token_aliases)
 """The secrets that are the job's token on some forges, and ordinary secrets elsewhere."""
 DEPENDABOT_SCOPE: Final = "@dependabot"
 """Takes the place of the environment in a shared secret that only Dependabot's runs receive."""
@@ -29,7 +29,7 @@ class BadValue(UserError):
 
 def list_token_names(host_type: str) -> frozenset[str]:
     """Return the secrets under which a forge provides the token of a job."""
-    return frozenset((TOKEN_NAME, *_TOKEN_ALIASES.get(host_type, ())))
+    return frozenset((TOKEN_NAME, *(DIALECTS[host_type].token_aliases if host_type in DIALECTS else ())))
 
 
 def validate_name(name: str) -> str:

@@ -13,7 +13,8 @@ from coterie.features.runners.scopes import RunnerScope
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError
 from coterie.forge.credentials.tokens import Token
-from coterie.forge.hosts import ForgeKind, Host
+from coterie.forge.hosts import Host
+from coterie_protocols.dialects import ForgeKind
 from support.fake_forge.forge_runners import FakeForgeRunners
 
 KINDS = pytest.mark.parametrize("kind", ["gitea", "forgejo"])

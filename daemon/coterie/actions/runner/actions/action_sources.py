@@ -43,6 +43,7 @@ from coterie.actions.source.git.git_command import GitFailed
 from coterie.formats.hosts import is_loopback_host
 from coterie.formats.secret_url import redact_user_info
 from coterie.system.symlinks import path_exists
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.workflow.planning.static_contexts import SERVER_URL
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -138,8 +139,9 @@ class ActionSources:
 
     def with_shared(self, find_shared: RemoteFinder | None, run: RunMetadata) -> "ActionSources":
         """Return the sources for a run that can use what `find_shared` provides."""
-        is_elsewhere = run.host_type == "github" and run.server_url not in (SERVER_URL, self.url.rstrip("/"))
-        owner = run.repository.partition("/")[0].lower() if is_elsewhere else ""
+        dialect = DIALECTS.get(run.host_type)
+        is_local = dialect and dialect.hosts_own_actions and run.server_url not in (SERVER_URL, self.url.rstrip("/"))
+        owner = run.repository.partition("/")[0].lower() if is_local else ""
         return replace(self, find_shared=find_shared, local_owner=owner)
 
     def for_untrusted(self) -> "ActionSources":

@@ -9,8 +9,8 @@ from typing import Final
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction
 from coterie.actions.runner.built_in.helper_process import get_response_int, run_helper
 from coterie.actions.runner.job_helpers.runner_program import SECRET_VARIABLE
+from coterie_protocols.dialects import DIALECTS
 
-KINDS: Final = ("github", "gitea", "forgejo")
 _EXIT_REASONS: Final = {
     1: "unrecoverable error",
     5: "another runner with the same name is connected",
@@ -21,8 +21,9 @@ _EXIT_REASONS: Final = {
 
 async def _run(call: ActionCall) -> None:
     kind, secret = call.inputs.get("kind", ""), call.inputs.get("secret", "")
-    if kind not in KINDS or not secret:
-        raise ActionFailed(f"`kind` must be one of {', '.join(KINDS)}, and `secret` must contain a runner registration")
+    if kind not in DIALECTS or not secret:
+        kinds = ", ".join(DIALECTS)
+        raise ActionFailed(f"`kind` must be one of {kinds}, and `secret` must contain a runner registration")
     if call.runner_dir is None:
         raise ActionFailed("no runner program is configured on this machine; set `runner_dir`")
     if call.attempt > 1:

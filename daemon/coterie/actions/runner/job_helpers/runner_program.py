@@ -11,19 +11,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 
 SECRET_VARIABLE: Final = "COTERIE_RUNNER_SECRET"
 """The variable that holds the runner's registration, because command lines are visible to all users."""
 _OUTER_JOB_PREFIXES: Final = ("GITHUB_", "RUNNER_", "ACTIONS_", "INPUT_", "STATE_")
-_PROGRAMS: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
-    "gitea": {"gitea-runner": ("daemon",), "act_runner": ("daemon",)},
-    "forgejo": {"forgejo-runner": ("one-job", "--wait")},
-}
-"""The runner programs of Gitea and Forgejo, and the arguments that make them run a single job.
-
-For Gitea, the registration selects single-job mode.
-"""
 
 
 def format_runner_label(kind: str) -> str:
@@ -38,8 +31,12 @@ def detect_forge_kinds(directory: Path | None) -> tuple[str, ...]:
     """Return the kinds of forge for which `directory` has a runner program."""
     if directory is None:
         return ()
-    others = [kind for kind, names in _PROGRAMS.items() if any(os.access(directory / name, os.X_OK) for name in names)]
-    return (*(["github"] if (directory / "run.sh").is_file() else []), *others)
+    return tuple(
+        kind
+        for kind, dialect in DIALECTS.items()
+        if (dialect.has_runner_bundle and (directory / "run.sh").is_file())
+        or any(os.access(directory / name, os.X_OK) for name in dialect.runner_programs)
+    )
 
 
 def detect_runner_labels(directory: Path | None) -> tuple[str, ...]:
@@ -53,13 +50,13 @@ def run(kind: str, directory: str) -> dict[str, int]:
     work_dir.mkdir()
     env = {name: value for name, value in os.environ.items() if not name.startswith(_OUTER_JOB_PREFIXES)}
     secret = env.pop(SECRET_VARIABLE)
-    if kind == "github":
+    if DIALECTS[kind].has_runner_bundle:
         command = _copy_github_runner(Path(directory), work_dir)
         env |= {"ACTIONS_RUNNER_INPUT_JITCONFIG": secret, "ACTIONS_RUNNER_RETURN_VERSION_DEPRECATED_EXIT_CODE": "1"}
         if os.geteuid() == 0:
             env["RUNNER_ALLOW_RUNASROOT"] = "1"
     else:
-        command = _find_program(Path(directory), _PROGRAMS[kind])
+        command = _find_program(Path(directory), DIALECTS[kind].runner_programs)
         (work_dir / ".runner").write_text(secret)
     return {"code": _run(command, work_dir, env)}
 

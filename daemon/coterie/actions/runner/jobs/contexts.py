@@ -14,6 +14,7 @@ from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.machine import get_architecture
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.names import Cid, PeerId, RunId, Status
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
@@ -235,12 +236,12 @@ def build_condition_contexts(config: JobConfig, job: str) -> dict[str, Json]:
 
 def build_fixed_variables(config: JobConfig, job: str) -> dict[str, str]:
     """Return the variables that are the same for all steps and that `env` cannot override."""
-    task, workspace, host_type = config.task, config.workspace, config.submission.git.host_type
+    task, workspace, dialect = config.task, config.workspace, DIALECTS.get(config.submission.git.host_type)
     return {
         **_to_github_variables(build_github_context(config, job), _JOB_KEYS),
         **{f"RUNNER_{key.upper()}": _to_string(value) for key, value in build_runner_context(config).items()},
         "GITHUB_ACTIONS": "true",
-        **({f"{host_type.upper()}_ACTIONS": "true"} if host_type in ("gitea", "forgejo") else {}),
+        **(dialect.job_variables if dialect else {}),
         "RUNNER_TRACKING_ID": f"coterie_{task.claim}",
         "COTERIE_RUN": task.run,
         "COTERIE_TASK": task.task,

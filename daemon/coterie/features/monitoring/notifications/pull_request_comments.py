@@ -168,7 +168,7 @@ async def _write_comment(
     marked = [comment for comment in comments if comment.body.startswith(MARKER)]
     login = await fetch_login(api) if marked or may_create else ""
     own = next((comment for comment in marked if comment.is_by(login)), None)
-    if own is None and not login and api.host.kind != "github":  # the token may lack the scope to read its user
+    if own is None and not login and api.host.dialect.may_hide_own_login:
         own = next(iter(marked), None)
     if existing := own or next((comment for comment in marked if comment.body.startswith(sign(comment.login))), None):
         body = text.replace(MARKER, sign(existing.login), 1)

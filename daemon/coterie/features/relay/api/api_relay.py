@@ -62,7 +62,7 @@ class ApiRelay:
             await answers.require_visible_parent(path)
             await authorize_issue_read(self.rules, path)
             request = restrict_issue_list(grant, request, path)
-        elif grant.host is not None and grant.host.kind != "github" and (asset := _ASSET.fullmatch(path)):
+        elif grant.host is not None and grant.host.dialect.nests_release_assets and (asset := _ASSET.fullmatch(path)):
             path = await self._locate_asset(int(asset[1]))
         # A write to an issue is authorized by its item, and its answer may be a comment or a list of labels.
         kind: RouteKind = "plain" if route.kind == "issue" and route.level == "write" else route.kind
@@ -77,14 +77,15 @@ class ApiRelay:
         is_redirected = REDIRECT_HEADER in request.headers or not is_loopback_host(address.rpartition(":")[0])
         if grant.host is None or is_redirected or not grant.reports_redirects:
             return ""
-        return f"http://{address}/api/{'uploads' if grant.host.kind == 'github' else 'v1'}"
+        return f"http://{address}/api/{grant.host.dialect.uploads_route}"
 
     async def _send(self, request: HttpRequest, route: ApiRoute, url: str, path: str) -> Response:
         host, headers = self.rules.grant.host, None if route.kind == "content" else _WHOLE_ANSWER
         assert host is not None
         forward = partial(self.upstream.forward, request, url, path, self.rules.api_authorization, headers=headers)
         # Actions such as create-pull-request expect GitHub's behavior when they look for their earlier pull request.
-        is_adapted = host.kind != "github" and path == "/pulls" and "octokit" in request.headers.get("user-agent", "")
+        is_octokit = "octokit" in request.headers.get("user-agent", "")
+        is_adapted = not host.dialect.filters_pulls_by_head and path == "/pulls" and is_octokit
         if is_adapted and request.method == "GET" and request.query.get("head"):
             return await self._find_pull_requests(request.query)
         if not path and request.method == "GET":  # the client follows the redirect of a renamed repository
@@ -103,7 +104,7 @@ class ApiRelay:
                 return await self._write_file(request.method, path, checked)
             if route.kind == "commit":
                 return await self._create_commit(path, checked)
-            if host.kind != "github" and _ASSIGNEES.fullmatch(path):
+            if not host.dialect.has_assignee_routes and _ASSIGNEES.fullmatch(path):
                 return await self._change_assignees(request.method, path.removesuffix("/assignees"), checked)
             return await forward(json.dumps(body if isinstance(body, list) else checked).encode())
 
@@ -130,7 +131,7 @@ class ApiRelay:
         async with grant.lock_tags() if route.kind in ("release", "ref") else nullcontext():
             checked = await checker.check(route.kind, method, path, fields)
             creates_tag = (method, path) == ("POST", "/releases") and recorded and "tag_name" in checked
-            if creates_tag and grant.host is not None and grant.host.kind != "github":
+            if creates_tag and grant.host is not None and grant.host.dialect.reuses_deleted_releases:
                 response = await publish_with_new_tag(self.rules, checked)
             else:
                 response = await EditRecorder(self.rules).forward(path, checked, partial(send, checked))
@@ -193,7 +194,7 @@ class ApiRelay:
         The job's path is already decoded, but at most one prefix is a branch: git cannot have both `a` and `a/b`.
         """
         api, parts = self.rules.create_api(), names.split("/")
-        for count in range(1, min(len(parts), BASE_SEGMENTS_MAX + 1)) if api.host.kind != "github" else ():
+        for count in range(1, min(len(parts), BASE_SEGMENTS_MAX + 1)) if api.host.dialect.has_pull_lookup else ():
             base, head = quote("/".join(parts[:count]), safe=""), quote("/".join(parts[count:]))
             try:
                 response = await api.get(f"/repos/{self.rules.grant.repository.full_name}/pulls/{base}/{head}")

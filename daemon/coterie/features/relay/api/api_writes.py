@@ -15,7 +15,7 @@ from coterie.features.relay.api.imitation import reject_reserved_comment, reject
 from coterie.features.relay.api.issue_rules import authorize_issue_write
 from coterie.features.relay.dependabot_rules import deny_to_dependabot
 from coterie.features.relay.git.git_protocol import RefUpdate
-from coterie.features.relay.git.push_checks import WORKFLOW_DIRS, Quarantine
+from coterie.features.relay.git.push_checks import Quarantine
 from coterie.features.relay.git.ref_names import (
     BRANCH,
     TAG,
@@ -33,6 +33,7 @@ from coterie.features.relay.side_effects import (
     reject_retargeted_merge,
     wait_for_tag,
 )
+from coterie_protocols.dialects import WORKFLOW_DIRS
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 
 Fields = Mapping[str, Any]
@@ -147,7 +148,7 @@ class WriteChecker:
                 # The forge uses the stored target if the tag is deleted in the meantime.
                 is_safe = not given_target and await _is_safe_target(copy, target)
                 # Without a target, Gitea cannot create another spelling of the tag. See `release_creation.py`.
-                is_safe |= not stored and not is_draft and self.rules.create_api().host.kind != "github"
+                is_safe |= not stored and not is_draft and self.rules.create_api().host.dialect.reuses_deleted_releases
                 pinned = "" if is_safe else await _require_commit(copy, TAG + tag)
                 if is_draft and (tag != stored.get("tag_name") or not stored.get("draft")):
                     await wait_for_tag(self.rules, tag, await copy.find_commit(TAG + tag))

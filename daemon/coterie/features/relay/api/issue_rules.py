@@ -39,7 +39,8 @@ def restrict_issue_list(grant: Grant, request: HttpRequest, path: str) -> HttpRe
 
     Gitea's list can search, and the number of matches would reveal the text of the items that are filtered out.
     """
-    if path != "/issues" or not grant.unreadable_items or grant.host is None or grant.host.kind == "github":
+    can_search = grant.host is not None and grant.host.dialect.searches_issue_lists
+    if path != "/issues" or not grant.unreadable_items or not can_search:
         return request
     readable, other = ("pulls", "issues") if grant.unreadable_items == "issues" else ("issues", "pulls")
     if request.query.get("type") == other:

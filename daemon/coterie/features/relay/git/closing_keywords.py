@@ -42,8 +42,8 @@ async def reject_foreign_closing(api: GitHubApi, full_name: str, messages: str) 
             continue
         with response.read() as other:
             is_own, rights = other["full_name"].lower() == full_name.lower(), other.get("permissions") or {}
-            # On Gitea, an issue's author needs no permission, and `permissions` does not show the rights to issues.
-            may_close = api.host.kind != "github" or other["private"] or rights.get("push") or rights.get("triage")
+            is_unknown = api.host.dialect.hides_issue_rights
+            may_close = is_unknown or other["private"] or rights.get("push") or rights.get("triage")
         if may_close and not is_own:
             raise RelayError(
                 f"the job's token cannot close or reopen issues of {name}; remove the keyword from the commit message"
@@ -55,7 +55,7 @@ async def reject_reopening(api: GitHubApi, full_name: str, messages: str) -> Non
 
     GitHub has no such keyword. Raise ApiError on failure.
     """
-    if api.host.kind == "github":
+    if not api.host.dialect.has_reopening_keywords:
         return
     found = await trio.to_thread.run_sync(lambda: _REOPENED.findall(messages.casefold(), concurrent=True))
     if len(numbers := set(map(int, found))) > REOPENED_MAX:

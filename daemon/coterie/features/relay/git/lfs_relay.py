@@ -70,7 +70,7 @@ class LfsRelay:
     @property
     def _shares_objects(self) -> bool:
         host = self.rules.grant.host
-        return host is not None and host.kind != "github"
+        return host is not None and host.dialect.shares_lfs_objects
 
     async def _forward(self, request: HttpRequest, path: str, body: bytes | None = None) -> Response:
         url, authorization = f"{self.rules.grant.url.removesuffix('.git')}.git", self.rules.git_authorization

@@ -15,9 +15,9 @@ from coterie.actions.source.git.git_command import GitFailed, git
 from coterie.actions.source.git.git_view import git_view
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.git.ref_names import BRANCH, TAG, is_valid_ref
+from coterie_protocols.dialects import WORKFLOW_DIRS
 from coterie_protocols.formats.commit_ids import is_commit_id
 
-WORKFLOW_DIRS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
 GIT_S_MAX: Final = 900.0
 NEW_COMMITS_MAX: Final = 10_000
 _ABBREVIATED_ID: Final = re.compile("[0-9a-f]{7,63}")
