@@ -24,7 +24,7 @@ from coterie.cluster.triggers.views import RepositoryView
 from coterie.features.people.web import oauth
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.routes import Backend
-from coterie.settings.http_settings import RunLinksConfig
+from coterie.settings.run_links_setting import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.sync.messages import VERSION

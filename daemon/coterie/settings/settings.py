@@ -16,10 +16,15 @@ from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
+from coterie.features.monitoring.settings import NotifySetting, PingConfig, PingSetting
 from coterie.formats.humanize import truncate_to_fit
 from coterie.formats.secret_url import redact_user_info
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting
-from coterie.settings.http_settings import (
+from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
+from coterie.settings.keep_setting import KeepConfig, KeepSetting
+from coterie.settings.pause_setting import PauseConfig, PauseSetting
+from coterie.settings.policy_setting import PolicyConfig, PolicySetting
+from coterie.settings.run_links_setting import (
     DashboardConfig,
     DashboardSetting,
     MetricsConfig,
@@ -27,11 +32,6 @@ from coterie.settings.http_settings import (
     RunLinksConfig,
     RunLinksSetting,
 )
-from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
-from coterie.settings.keep_setting import KeepConfig, KeepSetting
-from coterie.settings.notify_setting import NotifySetting, PingConfig, PingSetting
-from coterie.settings.pause_setting import PauseConfig, PauseSetting
-from coterie.settings.policy_setting import PolicyConfig, PolicySetting
 from coterie.settings.settings_fields import (
     NAME_CHARS_MAX,
     AbsolutePath,

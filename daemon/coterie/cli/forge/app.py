@@ -188,7 +188,7 @@ def _create_app(
     from coterie.forge.client.api import GitHubApi, http_client
     from coterie.forge.credentials.app_manifest import ManifestFlow
     from coterie.settings.editing import require_editable, set_settings
-    from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
+    from coterie.settings.run_links_setting import SIGN_IN_CALLBACK_PATH
     from coterie.settings.settings import find_settings_path, load_settings
     from coterie.system.disk import write_file_durably
 

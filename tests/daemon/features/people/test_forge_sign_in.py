@@ -18,7 +18,7 @@ from coterie.forge.client.api import GitHubApi
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.permissions import fetch_permission, find_command_obstacles, is_team_member, resolve_approver
-from coterie.settings.http_settings import RunLinksConfig
+from coterie.settings.run_links_setting import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
 from daemon.features.people.test_people import World, github, world  # noqa: F401

@@ -26,7 +26,7 @@ from coterie.features.people.web.sessions import PersonSessions
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError
 from coterie.forge.command_syntax import parse_command
-from coterie.settings.http_settings import RunLinksConfig
+from coterie.settings.run_links_setting import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.clock.people import UNKNOWN_USER, Person

@@ -20,7 +20,7 @@ from coterie.cluster.views import ObstacleView
 from coterie.features.people.web.sessions import SESSION_S, PersonSessions
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.hosts import parse_host
-from coterie.settings.http_settings import RunLinksConfig
+from coterie.settings.run_links_setting import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import TryLater

@@ -9,7 +9,7 @@ from coterie.features.people.web.sessions import PersonSessions
 from coterie.features.people.web.sign_in import SignIn
 from coterie.features.people.web.viewers import PermissionCache
 from coterie.forge.hosts import parse_host
-from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH, RunLinksConfig, SignInConfig
+from coterie.settings.run_links_setting import SIGN_IN_CALLBACK_PATH, RunLinksConfig, SignInConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 

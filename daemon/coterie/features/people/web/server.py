@@ -27,7 +27,7 @@ from coterie.features.people.web.forge_usage import ACTIONS_PER_S
 from coterie.features.people.web.limits import Budget
 from coterie.features.people.web.sign_in import SignIn
 from coterie.features.people.web.viewers import Viewer
-from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
+from coterie.settings.run_links_setting import SIGN_IN_CALLBACK_PATH
 from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.names import RunId
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from coterie.features.monitoring.notifications.result_changes import NotificationFilter
-from coterie.settings.notify_setting import TARGETS_MAX
+from coterie.features.monitoring.settings import TARGETS_MAX
 from coterie.settings.settings import Settings, load_settings
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command
