@@ -22,33 +22,37 @@ name: null
 
 # Incoming connections
 
-# Multiaddrs (libp2p addresses) to listen on. Port 0 selects any free port. TCP and WebSocket are supported. For peers
-# whose firewall allows only web traffic, listen on /ip4/127.0.0.1/tcp/8411/ws behind a reverse proxy, and add the
-# proxy's address, such as /dns4/ci.example.com/tcp/443/wss, to `announce`.
+# Multiaddrs (libp2p addresses) to listen on. Port 0 selects any free port. TCP and WebSocket are supported. For
+# peers whose firewall allows only web traffic, listen on /ip4/127.0.0.1/tcp/8411/ws behind a reverse proxy, and add
+# the proxy's address, such as /dns4/ci.example.com/tcp/443/wss, to `announce`.
 # Unless you set this, the daemon also listens on /ip6/::/tcp/7411 where the machine has IPv6.
 listen:
   - /ip4/0.0.0.0/tcp/7411
-# Multiaddrs to advertise instead of the `listen` addresses, for example a port that a router forwards to this machine.
+# Multiaddrs to advertise instead of the `listen` addresses, for example a port that a router forwards to this
+# machine.
 announce: []
 # Whether to request port forwarding from the router (with PCP, NAT-PMP or UPnP) while the daemon is running.
 port_mapping: true
-# Which peers this machine relays connections for, if it is reachable itself: `members` (those behind routers that block
-# incoming connections), `anyone` (also non-members, for up to 2 minutes and 256 KiB in each direction) or `nobody`.
+# Which peers this machine relays connections for, if it is reachable itself: `members` (those behind routers that
+# block incoming connections), `anyone` (also non-members, for up to 2 minutes and 256 KiB in each direction) or
+# `nobody`.
 relay_for: members
-# Limit on the rate at which this machine sends files and logs to other members, and separately on the rate at which it
-# receives them. Example: 2MB, which is 16 Mbit/s. At least 250kB. null: no limit.
+# Limit on the rate at which this machine sends files and logs to other members, and separately on the rate at
+# which it receives them. Example: 2MB, which is 16 Mbit/s. At least 250kB. null: no limit.
 transfer_bytes_per_s_max: null
-# IP addresses, address ranges (such as 192.0.2.0/24) and peer IDs to block, for both incoming and outgoing connections.
+# IP addresses, address ranges (such as 192.0.2.0/24) and peer IDs to block, for both incoming and outgoing
+# connections.
 deny: []
-# Key file of a private network, in the format that IPFS nodes use. Peers without the key receive no response, and this
-# peer cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists.
+# Key file of a private network, in the format that IPFS nodes use. Peers without the key receive no response, and
+# this peer cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists.
 network_key: null
 
 # Peer discovery, used when the stored addresses of other members do not work
 
 # Peers to try first: multiaddrs of members or of your own IPFS nodes. Each must end with /p2p/ and the peer ID.
 bootstrap: []
-# Whether to discover members on the local network with mDNS. Other hosts on that network see an unnamed libp2p node.
+# Whether to discover members on the local network with mDNS. Other hosts on that network see an unnamed libp2p
+# node.
 local_discovery: true
 # Whether to use public infrastructure to find members: public IPFS nodes, their DHT and relays, and services that
 # report this machine's public IP address. They learn this machine's address, but nothing about the coterie.
@@ -62,15 +66,16 @@ ipfs_nodes:
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmbLHAnMoJPWSCR5Zhtx6BHJX9KiKNN6tpvbUcqanj75Nb
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt
   - /dnsaddr/va1.bootstrap.libp2p.io/p2p/12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8
-# Services that are queried once an hour for this machine's public IP address. Two of them must agree. An empty list
-# disables the queries.
+# Services that are queried once an hour for this machine's public IP address. Two of them must agree. An empty
+# list disables the queries.
 ip_services:
   - https://api.ipify.org
   - https://api6.ipify.org
   - https://checkip.amazonaws.com
   - https://icanhazip.com
   - https://ifconfig.me/ip
-# DNS server that resolves the hostnames in the addresses above. Example: 192.0.2.53. null: the system's resolver.
+# DNS server that resolves the hostnames in the addresses above. Example: 192.0.2.53. null: the system's
+# resolver.
 dns_server: null
 
 # Jobs that this machine accepts
@@ -78,18 +83,20 @@ dns_server: null
 # Additional `runs-on` labels of this machine. Every machine already has the label self-hosted and labels for its
 # operating system (linux) and CPU architecture (x64 or arm64).
 labels: []
-# Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those runners
-# would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts ubuntu-24.04-arm.
-# ubuntu-latest includes ubuntu-slim and ubuntu-26.04.
+# Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those
+# runners would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts
+# ubuntu-24.04-arm. ubuntu-latest includes ubuntu-slim and ubuntu-26.04.
 stands_in_for:
   - ubuntu-latest
   - ubuntu-24.04
   - ubuntu-22.04
-# Maximum number of concurrent tasks (usually one job each) on this machine. 0: run no tasks. null: the number of CPUs.
+# Maximum number of concurrent tasks (usually one job each) on this machine. 0: run no tasks. null: the number of
+# CPUs.
 slots: null
 # The CPUs that all jobs together may reserve with labels such as cpu-8. null: the number of CPUs.
 machine_cpus: null
-# The memory that all jobs together may reserve with labels such as memory-16gb. null: seven eighths of the memory.
+# The memory that all jobs together may reserve with labels such as memory-16gb. null: seven eighths of the
+# memory.
 machine_memory: null
 # When this machine takes no new jobs. Running jobs continue. See docs/machines.md.
 pause:
@@ -113,15 +120,16 @@ pause:
 #   shells: false                           # no debug runs, whose failed jobs accept a `coterie shell`
 #   untrusted: false                        # no jobs from forks or Dependabot
 # `limits` restricts how much of this machine each other member can use. When a member reaches a limit, its tasks wait
-# or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach them.
+# or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach
+# them.
 #   limits:
-#     disk: 20GiB     # space for the member's events, source trees, plans, logs, artifacts and caches. Default: half of
-#                     # the available space (what is free, plus what members already use), which leaves the other
+#     disk: 20GiB     # space for the member's events, source trees, plans, logs, artifacts and caches. Default: half
+#                     # of the available space (what is free, plus what members already use), which leaves the other
 #                     # half for this machine and the other members
 #     queued: 2000    # tasks queued here at a time. The default exceeds normal use but keeps sorting fast
 #     running: 4      # tasks running at a time. Default: all slots, as members with fewer running tasks go first
-# `allow` lists the repositories whose tagged workflows this daemon registers automatically when it finds them (see the
-# `github` setting). Default: none. An entry that has no @BRANCH or @TAG suffix matches only the default branch.
+# `allow` lists the repositories whose tagged workflows this daemon registers automatically when it finds them (see
+# the `github` setting). Default: none. An entry that has no @BRANCH or @TAG suffix matches only the default branch.
 #   allow: [acme/app, acme/*@main, git.example.org/team/tool@*]
 policy: {}
 
@@ -130,16 +138,17 @@ policy: {}
 # Lease duration in seconds: how long a peer's claim on a task remains valid without a heartbeat from that peer. A
 # shorter lease detects a failed machine sooner, but also reassigns more tasks from machines that were only slow.
 lease_s: 12.0
-# Seconds between heartbeats. With more than 64 members online, the interval grows in proportion to their number.
+# Seconds between heartbeats. With more than 64 members online, the interval grows in proportion to their
+# number.
 presence_interval_s: 10.0
-# Members are ranked for each task. Each member waits this many seconds longer than the one ranked before it, and then
-# claims the task if it is still unclaimed.
+# Members are ranked for each task. Each member waits this many seconds longer than the one ranked before it, and
+# then claims the task if it is still unclaimed.
 stagger_s: 0.5
 # Seconds to wait for competing claims before starting a claimed task, if the membership has just changed.
 settle_s: 0.25
-# What this machine does with a running task if it cannot reach any member before its lease expires: `continue` (the
-# task may run twice, and only one result is used) or `stop` (the task's steps are killed, and this machine starts no
-# task until a member responds).
+# What this machine does with a running task if it cannot reach any member before its lease expires: `continue`
+# (the task may run twice, and only one result is used) or `stop` (the task's steps are killed, and this machine
+# starts no task until a member responds).
 when_isolated: continue
 
 # Stopping tasks and the daemon
@@ -151,11 +160,12 @@ shutdown: release
 # period, and SIGKILL at the end.
 grace_s: 10.0
 
-# Job isolation (docs/isolation.md). A workflow cannot weaken these settings. Each job's log shows the isolation level.
+# Job isolation (docs/isolation.md). A workflow cannot weaken these settings. Each job's log shows the isolation
+# level.
 
 # How jobs are isolated from this machine.
-# auto: use the first of bwrap, landlock and host that works here. `coterie doctor` shows which level is used, and why a
-#   stronger level is unavailable.
+# auto: use the first of bwrap, landlock and host that works here. `coterie doctor` shows which level is used, and why
+#   a stronger level is unavailable.
 # bwrap: each job runs in its own namespaces, as with bubblewrap. Home directories and this daemon's data are hidden,
 #   and /tmp and the process list are private. Changes outside the workspace, such as those made by
 #   `sudo apt-get install`, are visible only to that job.
@@ -164,29 +174,30 @@ grace_s: 10.0
 # host: no sandbox. Each job has its own workspace, HOME and TMPDIR, and has all the privileges of the daemon's user.
 # walled: require a sandbox. Use bwrap, or fall back to landlock. If neither works, this machine accepts no jobs but
 #   otherwise operates normally. The log, `coterie status` and `coterie doctor` explain how to enable a sandbox.
-# This setting does not apply to `coterie: 1` files that `coterie workflow submit` sends directly to this daemon. Their
-# steps run as the daemon's user, because anyone who can submit them already has that user's privileges. With
+# This setting does not apply to `coterie: 1` files that `coterie workflow submit` sends directly to this daemon.
+# Their steps run as the daemon's user, because anyone who can submit them already has that user's privileges. With
 # --placement, their steps run as ordinary jobs and are isolated.
 isolation: auto
 # Directories inside a home directory that sandboxed steps can read. Directories in the daemon's PATH are always
 # readable, as are the toolchains of version managers, such as ~/.rustup and ~/.nvm. `coterie doctor` lists them.
 isolation_shows: []
 # Isolation of jobs from forks and Dependabot. To refuse such jobs, use `untrusted: false` in `policy`.
-# strict: the bwrap level, without your files, local networks or containers (apt install slirp4netns nftables). A machine
-#   that cannot provide this declines the jobs.
+# strict: the bwrap level, without your files, local networks or containers (apt install slirp4netns nftables). A
+#   machine that cannot provide this declines the jobs.
 # standard: the same as for other jobs. Use it only on a disposable machine.
 untrusted_isolation: strict
 # Directories that jobs in the strict sandbox can read, in addition to the system directories and toolchains.
 untrusted_shows: []
-# Local hosts and networks that jobs in the strict sandbox can reach, in addition to name servers and package mirrors,
-# such as [10.1.0.0/16, db.lan:5432, localhost:8080].
+# Local hosts and networks that jobs in the strict sandbox can reach, in addition to name servers and package
+# mirrors, such as [10.1.0.0/16, db.lan:5432, localhost:8080].
 untrusted_reaches: []
 # Network access for steps. A job can always opt out of network access with `runs-on: [self-hosted, offline]`.
 # true: each job has its own ports if possible (apt install slirp4netns nftables), and also reaches the TCP servers on
 #   this machine's 127.0.0.1.
 # shared: steps share this machine's network and its ports.
-# own: each job has a private network, with outbound access through slirp4netns (apt install slirp4netns). Requires the
-#   bwrap level. The job can listen on any port and reach its own services, but cannot reach this machine's 127.0.0.1.
+# own: each job has a private network, with outbound access through slirp4netns (apt install slirp4netns). Requires
+#   the bwrap level. The job can listen on any port and reach its own services, but cannot reach this machine's
+#   127.0.0.1.
 # false: no network access.
 job_network: true
 # Further variables of the daemon's environment that steps inherit, such as [CCACHE_DIR, "SCCACHE_*"]. Proxies,
@@ -196,16 +207,18 @@ job_env: []
 # Whether steps also get the passwords and tokens of this machine's package mirrors. Every job can then read them,
 # except in the strict sandbox.
 job_mirror_credentials: false
-# Whether sandboxed jobs without a `gpu` label can open /dev/dri, for video encoding or rendering. See docs/machines.md.
+# Whether sandboxed jobs without a `gpu` label can open /dev/dri, for video encoding or rendering. See
+# docs/machines.md.
 job_graphics: true
 # The tool cache, in which setup actions such as ruby/setup-ruby look for TOOL/VERSION/ARCH. Sandboxed jobs cannot
 # modify it. null: $RUNNER_TOOL_CACHE, or else `tools` in the data directory. /opt/hostedtoolcache is also searched.
 job_tool_cache: null
 
-# Resource limits per job. If a job exceeds a limit, the step fails and its log identifies the limit. Specify sizes in
-# bytes or with a unit, such as 8GiB.
+# Resource limits per job. If a job exceeds a limit, the step fails and its log identifies the limit. Specify sizes
+# in bytes or with a unit, such as 8GiB.
 
-# Number of CPUs. 0: all CPUs. Steps always run at a lower priority (nice 10), so that the daemon can send heartbeats.
+# Number of CPUs. 0: all CPUs. Steps always run at a lower priority (nice 10), so that the daemon can send
+# heartbeats.
 job_cpus: 0.0
 # Maximum memory. null: seven eighths of this machine's memory.
 job_memory: null
@@ -218,27 +231,28 @@ job_files: 65536
 
 # Container engine for job containers, service containers and container actions: podman, docker, none, or auto (the
 # first engine that responds). If an engine is available at startup, this machine gets the label `containers`. With
-# Podman, a sandboxed job runs them inside its sandbox if possible; see docs/containers.md. Otherwise, its containers are
-# unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still become root with a
-# specially crafted image.
+# Podman, a sandboxed job runs them inside its sandbox if possible; see docs/containers.md. Otherwise, its containers
+# are unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still become root
+# with a specially crafted image.
 container_engine: auto
-# Whether the images of sandboxed jobs are pulled with this user's registry logins (`docker login`). Trusted jobs can
-# then read every image that the user can. Jobs from forks and Dependabot never get the logins.
+# Whether the images of sandboxed jobs are pulled with this user's registry logins (`docker login`). Trusted jobs
+# can then read every image that the user can. Jobs from forks and Dependabot never get the logins.
 container_credentials: false
 
 # Gossip
 
-# Minimum number of seconds between announcements (status messages to the other members). Changes within this interval
-# are batched into one announcement.
+# Minimum number of seconds between announcements (status messages to the other members). Changes within this
+# interval are batched into one announcement.
 announce_interval_s: 0.1
-# Seconds between synchronizations with a random member. Synchronization recovers events that gossip did not deliver.
+# Seconds between synchronizations with a random member. Synchronization recovers events that gossip did not
+# deliver.
 anti_entropy_interval_s: 30.0
 
 # IPFS
 
-# Non-members that can download this machine's blobs (artifacts, logs and source trees) with Bitswap: either the peer
-# IDs of your IPFS nodes (see `ipfs id`), or `anyone` to allow every peer that knows a blob's CID. `coterie blob get`
-# also requests blobs from the listed nodes.
+# Non-members that can download this machine's blobs (artifacts, logs and source trees) with Bitswap: either the
+# peer IDs of your IPFS nodes (see `ipfs id`), or `anyone` to allow every peer that knows a blob's CID.
+# `coterie blob get` also requests blobs from the listed nodes.
 blob_readers: []
 
 # Watched Git repositories (coterie repository watch)
@@ -252,8 +266,9 @@ repository_interval_s: 5.0
 # `gh auth token`. It is stored only by `coterie repository add --with-token`.
 #   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
 #   interval_s: 60                                 # seconds between polls
-#   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for the
-#                                                  # next poll; sign them with the secret in COTERIE_WEBHOOK_SECRET
+#   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for
+#                                                  # the next poll; sign them with the secret in
+#                                                  # COTERIE_WEBHOOK_SECRET
 #   report: true                                   # report the status of runs on pushed commits and pull requests
 #   pull_requests: true                            # also run the pull requests, merge queues and releases of `owners`
 #   pull_request_target: true                      # with `pull_requests`, also serve the event `pull_request_target`
@@ -262,14 +277,16 @@ repository_interval_s: 5.0
 #   app_id: 123456                                 # ID and private key of your GitHub App. With these, annotations
 #   app_key: /etc/coterie/app.pem                  # appear on the source lines that they refer to
 #   app_host: github.com                           # the only host to which the App authenticates
+#   runner_dir: /opt/actions-runner                # the extracted runner program; required on machines that run
+#                                                  # runners
 # The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.
-#   runner_dir: /opt/actions-runner                # the extracted runner program; required on machines that run runners
 #   runners:                                       # the queues to serve; use the same list on several members
 #     - owner: acme                                # an organization, or a single repository such as acme/app
 #       label: coterie                             # the label that jobs specify in `runs-on`
-#       max: 10                                    # maximum number of concurrent runners. Default: the number of slots
-#       p2p: false                                 # let runners use all slots. By default, up to half of the slots are
-#                                                  # reserved for the coterie's own jobs
+#       max: 10                                    # maximum number of concurrent runners. Default: the number of
+#                                                  # slots
+#       p2p: false                                 # let runners use all slots. By default, up to half of the slots
+#                                                  # are reserved for the coterie's own jobs
 #       allow_public: true                         # also serve public repositories, so anyone's pull request can run
 github: {}
 
@@ -279,8 +296,9 @@ github: {}
 inbox_max: 1024
 # Maximum size in bytes of a single blob (a stored file, such as a source tree). Default: 2 GiB.
 blob_bytes_max: 2147483648
-# Retention of logs, artifacts, source trees and caches on this machine (docs/disk.md). Files of unfinished runs, of
-# registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie disk` shows the usage.
+# Retention of logs, artifacts, source trees and caches on this machine (docs/disk.md). Files of unfinished runs,
+# of registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie disk` shows the
+# usage.
 #   days: 30       # delete files this many days after their last use, and prune runs this long after they finished
 #   disk: 20%      # maximum total size, such as 50GiB, or a percentage of the free space plus the space that these
 #                  # files already use. Above the limit, the oldest and largest files are deleted first. Container
@@ -289,7 +307,8 @@ blob_bytes_max: 2147483648
 keep: {}
 # Whether trusted jobs on this machine may download the artifacts of other repositories' runs.
 artifacts_across_repositories: false
-# Maximum total size in bytes of the caches on this machine (10 GiB). The least recently used caches are evicted first.
+# Maximum total size in bytes of the caches on this machine (10 GiB). The least recently used caches are evicted
+# first.
 cache_bytes_max: 10737418240
 # Maximum size in bytes of the stored output of one attempt of a task (1 GiB). Must not exceed blob_bytes_max.
 log_bytes_max: 1073741824
@@ -302,7 +321,8 @@ log_bytes_max: 1073741824
 action_overrides: {}
 # Directory that contains Git repositories, bare or not, named OWNER/NAME or OWNER/NAME.git. null: no mirrors.
 action_mirrors: null
-# Whether jobs from forks and Dependabot may use the overrides and mirrors too. They can then read all of their files.
+# Whether jobs from forks and Dependabot may use the overrides and mirrors too. They can then read all of their
+# files.
 action_mirrors_public: false
 # Base URL for fetching actions with Git. /OWNER/NAME is appended to it. An empty value disables fetching.
 action_url: https://github.com
@@ -313,23 +333,27 @@ action_credentials: false
 action_cache: null
 # Whether jobs run without pins if .github/workflows/actions.lock has an unknown version. false: they fail.
 action_lock_ignore_unknown: false
-# Actions that this machine skips, in any version, such as [codecov/*, github/codeql-action]. `*` matches any text.
+# Actions that this machine skips, in any version, such as [codecov/*, github/codeql-action]. `*` matches any
+# text.
 skip_actions: []
-# Whether runs that start on this machine skip the Windows and macOS jobs that no member can run. null: only runs of
-# repositories that were added with `coterie repository add`.
+# Whether runs that start on this machine skip the Windows and macOS jobs that no member can run. null: only runs
+# of repositories that were added with `coterie repository add`.
 skip_other_platforms: null
 
-# The engine, which runs Python workflows and `coterie: 1` files on this machine. One such run is called an execution.
+# The engine, which runs Python workflows and `coterie: 1` files on this machine. One such run is called an
+# execution.
 
-# Maximum number of steps that run concurrently, across all executions. null: the number of CPUs, but at least 2.
+# Maximum number of steps that run concurrently, across all executions. null: the number of CPUs, but at least
+# 2.
 engine_steps: null
 # Maximum number of unfinished executions. Additional submissions are rejected.
 engine_queue_max: 1000
-# Total resources that running steps can reserve, such as {cpu: 4, memory: 8GiB}. Other names define custom resources.
-# null: this machine's CPUs and memory.
+# Total resources that running steps can reserve, such as {cpu: 4, memory: 8GiB}. Other names define custom
+# resources. null: this machine's CPUs and memory.
 engine_resources: null
-# Durability of step results. strict: results that were reported as complete survive a power failure. relaxed: results
-# survive a daemon crash, but a power failure may lose the results of the last few steps, which then run again.
+# Durability of step results. strict: results that were reported as complete survive a power failure. relaxed:
+# results survive a daemon crash, but a power failure may lose the results of the last few steps, which then run
+# again.
 engine_durability: strict
 # Number of days after which finished executions are deleted.
 engine_keep_days: 30.0
@@ -340,7 +364,32 @@ engine_keep_bytes: 4294967296
 # the OpenTelemetry SDK, which `make install` includes. An empty value disables the export.
 otel_endpoint: ""
 
-# TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is set.
+# Read-only links to single runs, for teammates who have no daemon (docs/notifications.md). Commit statuses and
+# notifications carry these links. One machine with this setting is enough for the whole coterie.
+#   url: https://ci.example.org  # the URL at which browsers reach `address`, usually through a reverse proxy with TLS
+#   address: 127.0.0.1:7413      # where this machine listens, with plain HTTP
+#   sign_in:                     # lets people sign in at `url` with an OAuth application (docs/sign-in.md)
+#     forge: https://git.example.org
+#     client_id: 0f1e2d3c
+#     client_secret_file: /var/lib/coterie/oauth-secret
+run_links: {}
+
+# The daemon's log, which is written to standard error
+
+# debug, info, warning or error
+log_level: info
+# auto (colored output on a terminal, otherwise key=value lines), console or json
+log_format: auto
+
+# The web dashboard of `coterie dashboard` (docs/dashboard.md). Only users of this machine can reach it.
+#   address: 127.0.0.1:7412   # if the port is in use, any free port is selected
+#   enabled: true             # serve the dashboard from startup. Default: only after `coterie dashboard` has been run
+#   hosts: [ci.example.com]   # hostnames under which a reverse proxy on this machine forwards requests to the
+#                             # dashboard
+dashboard: {}
+
+# TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is
+# set.
 #   address: 127.0.0.1:9411                  # metrics are served at /metrics
 #   token_file: /etc/coterie/metrics.token   # token that Prometheus must send. Default: a generated metrics.token in
 #                                            # data_dir
@@ -348,34 +397,18 @@ otel_endpoint: ""
 #   key: /etc/coterie/tls.key                # machines can reach the address
 metrics: {}
 
-# The web dashboard of `coterie dashboard` (docs/dashboard.md). Only users of this machine can reach it.
-#   address: 127.0.0.1:7412   # if the port is in use, any free port is selected
-#   enabled: true             # serve the dashboard from startup. Default: only after `coterie dashboard` has been run
-#   hosts: [ci.example.com]   # hostnames under which a reverse proxy on this machine forwards requests to the dashboard
-dashboard: {}
-
-# Read-only links to single runs, for teammates who have no daemon (docs/notifications.md). Commit statuses and
-# notifications carry these links. One machine with this setting is enough for the whole coterie.
-#   url: https://ci.example.org   # the URL at which browsers reach `address`, usually through a reverse proxy with TLS
-#   address: 127.0.0.1:7413       # where this machine listens, with plain HTTP
-#   sign_in:                      # lets people sign in at `url` with an OAuth application (docs/sign-in.md)
-#     forge: https://git.example.org
-#     client_id: 0f1e2d3c
-#     client_secret_file: /var/lib/coterie/oauth-secret
-run_links: {}
-
-# Whether to show the failing log lines of a pull request in one comment: `always`, `never`, or `auto`, which comments
-# only on private repositories, and only if no machine serves run links.
+# Whether to show the failing log lines of a pull request in one comment: `always`, `never`, or `auto`, which
+# comments only on private repositories, and only if no machine serves run links.
 pull_request_comments: auto
 
-# Targets to notify when a previously successful workflow fails, and when it succeeds again (docs/notifications.md).
-# Webhooks are built in. Chat, phone and email targets require the Python package Apprise. The URLs are treated as
-# secrets, and are shown only in abbreviated form.
+# Targets to notify when a previously successful workflow fails, and when it succeeds again
+# (docs/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package Apprise.
+# The URLs are treated as secrets, and are shown only in abbreviated form.
 #   - https://alerts.example.com/hook       # receives a JSON document
 #   - env:SLACK_URL                         # read the URL from this environment variable of the daemon
 #   - file:/etc/coterie/phone               # read the URL, such as ntfy://ntfy.example.com/on-call, from this file
 #   - {url: "https://…", secret: "…"}       # sign requests like GitHub webhooks; env: and file: also work here
-#   - {url: "slack://…", refs: [refs/heads/main], events: [schedule, push]}   # only matching runs; also `repositories`
+#   - {url: "slack://…", refs: [refs/heads/main], events: [schedule, push]}  # only matching runs; also `repositories`
 notify: []
 
 # Dead man's switch: pings to an external monitoring service, which raises an alert when the pings stop
@@ -385,10 +418,3 @@ notify: []
 #     nightly: https://hc-ping.com/UUID         # the key is the name that `coterie workflow registered` shows
 #     "*": https://hc-ping.com/KEY/{workflow}   # all other workflows
 pings: {}
-
-# The daemon's log, which is written to standard error
-
-# debug, info, warning or error
-log_level: info
-# auto (colored output on a terminal, otherwise key=value lines), console or json
-log_format: auto

@@ -21,10 +21,10 @@ from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.triggers.views import RepositoryView
+from coterie.features.people.settings import WebServerConfig
 from coterie.features.people.web import oauth
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.routes import Backend
-from coterie.settings.run_links_setting import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.sync.messages import VERSION
@@ -82,7 +82,7 @@ class WebHarness:
         self.overview, self.forwarded = OverviewService(self.service), list[str]()
         (tmp_path / "secret").write_text(f"{CLIENT_SECRET}\n")
         client = {"forge": FORGE, "client_id": "client", "client_secret_file": tmp_path / "secret"}
-        config = RunLinksConfig(url=url, sign_in=client if has_sign_in else None)
+        config = WebServerConfig(url=url, sign_in=client if has_sign_in else None)
         repositories = SimpleNamespace(list_repositories=self._list_repositories)
         services = (self.service, self.overview, self.links, self.node.registry, repositories, self.people)
         backend = Backend(self.member.replica, *services, has_sign_in)

@@ -1,7 +1,6 @@
 """Applies changed settings to the scheduler, the runner and retention. Running jobs keep their original settings."""
 
 from functools import partial
-from typing import Final
 
 from coterie.app.components import DaemonComponents
 from coterie.app.machine_monitor import MachineMonitor
@@ -10,34 +9,25 @@ from coterie.app.runner_settings import build_isolation_view
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.retention.collector import BlobCollector
+from coterie.settings.model import Live, list_marked
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie_protocols.stimuli import OfferChanged
-
-OFFER_SETTINGS: Final = ("labels", "stands_in_for", "slots", "policy")
-CAPACITY_SETTINGS: Final = ("machine_cpus", "machine_memory", "pause", "job_cpus", "job_memory", "job_disk")
-JOB_SETTINGS: Final = (
-    *("job_env", "job_mirror_credentials", "job_processes", "job_files", "job_graphics", "log_bytes_max"),
-    *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
-    "action_lock_ignore_unknown",
-    *("action_mirrors_public", "action_credentials", "container_credentials"),
-    "untrusted_reaches",
-)
 
 
 def subscribe_jobs(
     reloader: SettingsReloader, components: DaemonComponents, daemon: DaemonService, audit_log: JobAuditLog
 ) -> list[BackgroundTask]:
     """Reload the settings that determine which jobs run here, and how. Return the tasks that inform the replica."""
+    list_names = partial(list_marked, type(reloader.initial))
     reloader.add_check(components.machine.list_labels)
     reloader.subscribe(
-        (*OFFER_SETTINGS, *CAPACITY_SETTINGS, *JOB_SETTINGS),
+        list_names(Live.OFFER, Live.CAPACITY, Live.NEXT_JOB),
         partial(_apply_job_settings, components, daemon, audit_log),
     )
-    reloader.require_restart("policy.allow", lambda settings: settings.policy.allow)  # it determines what is polled
     return [
-        reloader.rerun_on_change(OFFER_SETTINGS, partial(_announce_offer, components)),
-        reloader.rerun_on_change(CAPACITY_SETTINGS, MachineMonitor(components.peer.deliver).run),
+        reloader.rerun_on_change(list_names(Live.OFFER), partial(_announce_offer, components)),
+        reloader.rerun_on_change(list_names(Live.CAPACITY), MachineMonitor(components.peer.deliver).run),
     ]
 
 
@@ -82,6 +72,7 @@ def subscribe_retention(reloader: SettingsReloader, components: DaemonComponents
         collector.cache_bytes_max = settings.cache_bytes_max
 
     reloader.subscribe(("cache_bytes_max",), apply_cache_limit)
-    if history.days is not None:
+    if history.days is None:
+        reloader.require_restart("keep")
+    else:
         reloader.subscribe(("keep",), apply_keep)
-        reloader.require_restart("keep.days", lambda settings: settings.keep.days is None)

@@ -22,7 +22,8 @@ from coterie.node.network.addresses import parse_listen_addresses, require_free
 from coterie.node.network.http_proxy import HttpProxy, read_proxy
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.store.sqlite import SqliteStore
-from coterie.settings.settings import IPFS_NODES, SLOTS_MAX, Settings
+from coterie.settings.declarations import IPFS_NODES, SLOTS_MAX
+from coterie.settings.settings import Settings
 from coterie.settings.settings_file import read_network_key
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError

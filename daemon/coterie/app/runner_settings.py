@@ -31,7 +31,7 @@ from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:  # local runs import this module, and these are slow to import
     from coterie.cluster.views import IsolationView
-    from coterie.settings.job_settings import JobSettings
+    from coterie.settings.declarations import CoreSettings
     from coterie.settings.settings import Settings
 
 INTERRUPT_SHARE: Final = 0.75
@@ -41,7 +41,8 @@ The remainder is the time to wait after SIGTERM. GitHub's runner waits 7.5 s and
 """
 
 
-def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
+def build_runner_settings(settings: "CoreSettings") -> RunnerSettings:
+    """Build the settings that the daemon and local runs share. It may read only settings marked `LOCAL_RUNS`."""
     interrupt_s = INTERRUPT_SHARE * settings.grace_s
     return RunnerSettings(
         name=settings.name,

@@ -240,7 +240,6 @@ def _build_repository_settings(settings: Settings, app: AppKey | None) -> Reposi
 def _build_shared_blobs(
     reloader: SettingsReloader, components: DaemonComponents, network: Libp2pNetwork
 ) -> SharedBlobs:
-    reloader.subscribe(("blob_readers",))
     return SharedBlobs(
         components.blobs,
         network,

@@ -4,7 +4,7 @@ A feature is a package whose `__init__.py` defines `FEATURE`. Every command impo
 code in strings instead of importing it. The rest of the daemon imports only this module and `host.py`.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -46,6 +46,8 @@ class Feature(NamedTuple):
     """A function that also takes a `Client` or None, and yields `Check`s for the workflows in the current directory."""
     obstacles: str = ""
     """A function that takes a finished `DryRun` and returns its `Obstacle`s."""
+    settings: str = ""
+    """A `SettingsModel` that declares the settings of the feature."""
 
 
 def iter_features() -> Iterator[tuple[str, Feature]]:
@@ -70,6 +72,17 @@ def list_feature_commands(group: str) -> list[Command]:
 def load_entries(select: Callable[[Feature], str]) -> list[Any]:
     """Import an entry of each feature that has it."""
     return [load_target(f"{package}.{select(feature)}") for package, feature in iter_features() if select(feature)]
+
+
+def list_settings_targets(left_out: bool = False) -> list[str]:
+    """Return the settings models of the features in FEATURES, or of those in this directory that it leaves out."""
+    packages: Iterable[str] = FEATURES
+    if left_out:
+        from pkgutil import iter_modules
+
+        modules = iter_modules(__path__, f"{__name__}.")
+        packages = (module.name for module in modules if module.ispkg and module.name not in FEATURES)
+    return [f"{package}.{target}" for package in packages if (target := import_module(package).FEATURE.settings)]
 
 
 def load_target(target: str) -> Any:

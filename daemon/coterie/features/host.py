@@ -28,6 +28,7 @@ from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.network import MemberStreams
 from coterie.node.ports.relay import TokenIssuer
 from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.settings.model import ModelT
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie_protocols.identity import SigningKey
@@ -54,7 +55,7 @@ class FeatureHost:
 
     extensions: Extensions
     settings: Settings
-    """The settings at the start. `reloader` reports later changes."""
+    """The core's settings at the start. `reloader` reports later changes."""
     reloader: SettingsReloader
 
     # The node
@@ -83,6 +84,10 @@ class FeatureHost:
     # The forge
     repositories: RepositoryService
     app_key: AppKey | None
+
+    def read_settings(self, model: type[ModelT]) -> ModelT:
+        """Return the settings in effect, as the model that the feature declares. Live settings follow the file."""
+        return self.reloader.current.read(model)
 
     def install_features(self) -> None:
         """Install all features. Raise UserError if a file that the settings of one name is unusable."""

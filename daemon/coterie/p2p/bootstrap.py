@@ -14,7 +14,7 @@ from anyio.to_thread import run_sync
 from coterie.client.calls.client import DaemonNotRunning, find_client
 from coterie.p2p.awaitables import AwaitableResult
 from coterie.p2p.public_ip import PublicIPDetector
-from coterie.settings.settings import IPFS_NODES
+from coterie.settings.declarations import IPFS_NODES
 from coterie_protocols.errors import UserError
 
 

@@ -11,7 +11,7 @@ from anyio.to_thread import run_sync
 
 from coterie.client.calls.client import DaemonNotRunning, find_client
 from coterie.p2p.awaitables import AwaitableResult, DeferredResult, is_in_event_loop
-from coterie.settings.settings import IP_SERVICES
+from coterie.settings.declarations import IP_SERVICES
 
 CACHE_S: Final = 3600.0
 

@@ -1,4 +1,4 @@
-"""Loads and validates the settings. config/coterie.yaml documents all of them.
+"""Declares, loads and validates the settings. `declarations.py` has those of the core.
 
-Only `app` and `cli` import this package. Other packages receive values as arguments.
+Only `app`, `api`, `cli` and the features import this package. Other packages receive values as arguments.
 """

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import yaml
 
-from coterie.settings.settings import Settings, validate_settings
-from coterie.settings.settings_file import SettingsFile, read_settings_file
+from coterie.settings.settings import get_settings_model, validate_settings
+from coterie.settings.settings_file import SettingsFile, read_settings_file, replace_key
 from coterie.settings.suspicious_values import find_suspicious_values
 from coterie_protocols.errors import UserError
 
@@ -42,7 +42,7 @@ def set_settings(path: Path, section: str, entries: Mapping[str, object]) -> Non
     merged = {**(values.get(section) or {}), **entries}
     _validate({section: merged})
     for key, value in entries.items():
-        values = _replace(values, (section, key), value)
+        values = replace_key(values, (section, key), value)
         _write(path, (section, key), values)
 
 
@@ -82,8 +82,8 @@ def _build_values(path: Path, name: str, value: object) -> dict[str, Any]:
     """Return the new values. Only the changed setting is validated, so that errors can be fixed in turn."""
     keys = name.split(".")
     old_values = _read_values(path)
-    values = _replace(old_values, keys, value)
-    if value is None and values == old_values and keys[0] not in Settings.model_fields:
+    values = replace_key(old_values, keys, value)
+    if value is None and values == old_values and keys[0] not in get_settings_model().model_fields:
         _validate({keys[0]: ""})  # reports the unknown name
     warnings = _validate({keys[0]: values[keys[0]]} if keys[0] in values else {})
     with suppress(UserError):  # the old value may be invalid
@@ -95,17 +95,6 @@ def _build_values(path: Path, name: str, value: object) -> dict[str, Any]:
 
 def _validate(values: dict[str, Any]) -> set[str]:
     return set(find_suspicious_values(validate_settings(SettingsFile(Path("config set"), values), {}, {})))
-
-
-def _replace(mapping: object, keys: Sequence[str], value: object) -> dict[str, Any]:
-    """Return a copy of `mapping` with a nested key replaced, or removed if `value` is None."""
-    result = dict(mapping) if isinstance(mapping, dict) else {}
-    new_value = value if len(keys) == 1 else _replace(result.get(keys[0]), keys[1:], value) or None
-    if new_value is None:
-        result.pop(keys[0], None)
-    else:
-        result[keys[0]] = new_value
-    return result
 
 
 def _write(path: Path, keys: Sequence[str], values: dict[str, Any]) -> None:

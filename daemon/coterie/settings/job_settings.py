@@ -1,4 +1,4 @@
-"""The settings that apply to jobs, with a cache for local runs.
+"""The settings that are marked `LOCAL_RUNS`, with a cache.
 
 Importing the validators takes longer than many jobs do. A local run therefore stores the validated values together with
 a fingerprint of their sources, and validates again only if a source has changed. Invalid settings are never stored.
@@ -9,11 +9,13 @@ import json
 import os
 import re
 import sys
-from collections.abc import Mapping
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, cast
 
+from coterie.features import list_settings_targets
 from coterie.system.disk import write_file_durably
 from coterie.system.locations import (
     CONFIG_VARIABLE,
@@ -27,55 +29,21 @@ from coterie.system.locations import (
 from coterie.system.machine import count_cpus, get_memory_bytes
 from coterie_protocols.errors import UserError
 
+if TYPE_CHECKING:
+    from coterie.settings.declarations import CoreSettings
+
 CACHE_FILE: Final = "local-settings.json"
 """The file is in the user's data directory, which the sandbox always hides from jobs."""
 _FORGE_VARIABLES: Final = ("GH_HOST", "GITHUB_SERVER_URL", "GITHUB_API_URL", "GITHUB_GRAPHQL_URL")
 """The validation of the `github` setting reads these variables."""
 _PARENT_DIRECTORY: Final = r"(?<![.\w])\.\.(?![.\w])"
-_PATH_FIELDS: Final = ("data_dir", "socket", "job_tool_cache", "action_mirrors", "action_cache")
 
 
-class GitHubJobSettings(NamedTuple):
-    """The part of the `github` setting that applies to jobs."""
+def load_job_settings() -> "CoreSettings":
+    """Return the marked values, from the cache if possible. Raise UserError if any setting is invalid.
 
-    runner_dir: Path | None
-
-
-class JobSettings(NamedTuple):
-    """The fields of `Settings` that apply to jobs, with the same names and types."""
-
-    name: str
-    data_dir: Path
-    socket: Path
-    slots: int
-    grace_s: float
-    isolation: Literal["auto", "walled", "bwrap", "landlock", "host"]
-    isolation_shows: tuple[Path, ...]
-    job_network: bool | Literal["own", "shared"]
-    job_env: tuple[str, ...]
-    job_mirror_credentials: bool
-    job_tool_cache: Path | None
-    job_cpus: float
-    job_memory: int
-    job_disk: int | None
-    job_processes: int
-    job_files: int
-    container_engine: Literal["auto", "podman", "docker", "none"]
-    container_credentials: bool
-    action_overrides: Mapping[str, Path]
-    action_mirrors: Path | None
-    action_mirrors_public: bool
-    action_url: str
-    action_credentials: bool
-    action_cache: Path | None
-    action_lock_ignore_unknown: bool
-    skip_actions: tuple[str, ...]
-    skip_other_platforms: bool | None
-    github: GitHubJobSettings
-
-
-def load_job_settings() -> JobSettings:
-    """Return the values that `load_settings` would, from the cache if possible. Raise UserError if they are invalid."""
+    The result is not a model: it has only the marked attributes, and no methods.
+    """
     path = get_user_data_dir() / CACHE_FILE
     fingerprint = _compute_fingerprint()
     if fingerprint is not None and (cached := _read_cache(path, fingerprint)) is not None:
@@ -83,12 +51,20 @@ def load_job_settings() -> JobSettings:
 
     from coterie.settings.settings import load_settings
 
-    settings = load_settings()
-    values = {name: getattr(settings, name) for name in JobSettings._fields}
-    job_settings = JobSettings(**{**values, "github": GitHubJobSettings(settings.github.runner_dir)})
+    paths: list[Path] = []
+    encoded = _encode(load_settings(), paths)
     if fingerprint is not None and fingerprint == _compute_fingerprint():  # the file may have been edited meanwhile
-        _write_cache(path, fingerprint, job_settings)
-    return job_settings
+        _write_cache(path, fingerprint, encoded, paths)
+    return cast("CoreSettings", _decode(encoded))
+
+
+def _list_declaring_files() -> list[str]:
+    """Return the files of this package, and the features' settings modules, without importing those."""
+    files = sorted(entry.path for entry in os.scandir(Path(__file__).parent) if entry.is_file())
+    for target in list_settings_targets():
+        package, _, module = target.partition(":")[0].rpartition(".")
+        files.append(os.path.join(import_module(package).__path__[0], f"{module}.py"))
+    return files
 
 
 def _compute_fingerprint() -> str | None:
@@ -99,9 +75,7 @@ def _compute_fingerprint() -> str | None:
         return None
     try:
         content = b"" if file is None else file.read_bytes()
-        code = sorted(
-            (entry.path, entry.stat().st_ctime_ns) for entry in os.scandir(Path(__file__).parent) if entry.is_file()
-        )
+        code = [(path, os.stat(path).st_ctime_ns) for path in _list_declaring_files()]
     except OSError:
         return None
     variables = sorted(
@@ -118,7 +92,7 @@ def _compute_fingerprint() -> str | None:
     return hashlib.sha256(ascii((content, variables, directories, machine, sys.version, code)).encode()).hexdigest()
 
 
-def _read_cache(path: Path, fingerprint: str) -> JobSettings | None:
+def _read_cache(path: Path, fingerprint: str) -> "CoreSettings | None":
     """Return the cached settings, or None if they are missing, outdated or damaged."""
     try:
         with path.open("rb") as file:
@@ -127,34 +101,47 @@ def _read_cache(path: Path, fingerprint: str) -> JobSettings | None:
             entry = json.load(file)
         if entry["fingerprint"] != fingerprint or entry["directory"] not in (None, os.getcwd()):
             return None
-        return _decode_settings(entry["settings"])
+        return cast("CoreSettings", _decode({"model": entry["settings"]["model"]}))
     except (OSError, ValueError, LookupError, TypeError):
         return None
 
 
-def _decode_settings(values: dict[str, Any]) -> JobSettings:
-    (runner_dir,) = values["github"]
-    converted: dict[str, Any] = {
-        **{name: values[name] and Path(values[name]) for name in _PATH_FIELDS},
-        "isolation_shows": tuple(map(Path, values["isolation_shows"])),
-        "job_env": tuple(values["job_env"]),
-        "action_overrides": {name: Path(path) for name, path in dict[str, str](values["action_overrides"]).items()},
-        "skip_actions": tuple(values["skip_actions"]),
-        "github": GitHubJobSettings(runner_dir and Path(runner_dir)),
-    }
-    return JobSettings(**(values | converted))
-
-
-def _write_cache(path: Path, fingerprint: str, settings: JobSettings) -> None:
+def _write_cache(path: Path, fingerprint: str, encoded: object, paths: list[Path]) -> None:
     """Store the settings if the directory exists and is writable. Without the cache, runs only start more slowly."""
     with suppress(OSError, UserError):
         # A path below the working directory may have been relative, so it is valid only in that directory.
-        directory = Path.cwd()
-        is_relative = any(configured.is_relative_to(directory) for configured in _list_paths(settings))
-        entry = {"fingerprint": fingerprint, "directory": directory if is_relative else None}
-        write_file_durably(path, json.dumps({**entry, "settings": settings._asdict()}, default=os.fspath).encode())
+        directory = os.getcwd()
+        is_relative = any(configured.is_relative_to(directory) for configured in paths)
+        entry = {"fingerprint": fingerprint, "directory": directory if is_relative else None, "settings": encoded}
+        write_file_durably(path, json.dumps(entry).encode())
 
 
-def _list_paths(settings: JobSettings) -> list[Path]:
-    values = (*settings, *settings.github, *settings.isolation_shows, *settings.action_overrides.values())
-    return [value for value in values if isinstance(value, Path)]
+def _encode(value: object, paths: list[Path]) -> object:
+    """Return JSON data in which each object names a type. Add the paths in the value to `paths`."""
+    from coterie.settings.model import LOCAL_RUNS, SettingsModel, list_marked
+
+    match value:
+        case SettingsModel():
+            names = list_marked(type(value), LOCAL_RUNS)
+            return {"model": [[name, _encode(getattr(value, name), paths)] for name in names]}
+        case dict():
+            return {"map": [[key, _encode(item, paths)] for key, item in value.items()]}
+        case tuple():
+            return [_encode(item, paths) for item in value]
+        case Path():
+            paths.append(value)
+            return {"path": str(value)}
+    return value
+
+
+def _decode(data: Any) -> Any:
+    match data:
+        case {"model": items}:
+            return SimpleNamespace(**dict(_decode(items)))
+        case {"map": items}:
+            return dict(_decode(items))
+        case {"path": text}:
+            return Path(text)
+        case list():
+            return tuple(map(_decode, data))
+    return data

@@ -4,10 +4,11 @@ import re
 from fractions import Fraction
 from typing import Annotated, Final
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import AfterValidator, BeforeValidator, Field
 from pydantic_settings import NoDecode
 
 from coterie.formats.quantities import parse_size_bytes
+from coterie.settings.model import SettingsModel
 from coterie.settings.settings_fields import Days, build_map_parser
 
 ALL: Final = "all"
@@ -32,10 +33,8 @@ def _validate_quota(text: str) -> str:
 DiskQuota = Annotated[str, BeforeValidator(str), AfterValidator(_validate_quota)]
 
 
-class KeepConfig(BaseModel):
+class KeepConfig(SettingsModel):
     """The keys of the `keep` setting. None means no limit, and `keep: all` sets both to None."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     days: Days | None = Field(default=30.0, ge=0.0, le=36_500.0)
     disk: DiskQuota | None = "20%"

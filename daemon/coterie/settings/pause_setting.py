@@ -4,9 +4,10 @@ import re
 from datetime import time
 from typing import Annotated, Final
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BeforeValidator, Field
 from pydantic_settings import NoDecode
 
+from coterie.settings.model import SettingsModel
 from coterie.settings.settings_fields import Integer, build_map_parser
 
 _TIME: Final = r"\s*([01]?\d|2[0-3]|24(?=:00)):([0-5]\d)\s*"
@@ -23,14 +24,15 @@ def _normalize_hours(value: object) -> str:
     return f"{start}-{end}"
 
 
-class PauseConfig(BaseModel):
+class PauseConfig(SettingsModel):
     """The keys of the `pause` setting."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
     on_battery: bool = False
+    """Pause while the machine runs on battery."""
     above_cpu_percent: Annotated[Integer, Field(ge=1, le=99)] | None = None
+    """Pause while programs other than jobs use more than this percentage of all CPUs, such as 50."""
     outside_hours: Annotated[str, BeforeValidator(_normalize_hours)] | None = None
+    """Pause outside this range of local times, such as 19:00-07:00."""
 
     def find_reason(self, local_time: time, *, on_battery: bool, owner_cpu_percent: float) -> str:
         """Return why the machine takes no new jobs under these conditions, or "" if it takes them."""

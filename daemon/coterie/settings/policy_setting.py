@@ -66,7 +66,7 @@ Names = Annotated[tuple[Name, ...] | None, BeforeValidator(_coerce_to_list), Aft
 
 
 class LimitsConfig(BaseModel):
-    """Per-member limits on this machine. None selects the default (see config/coterie.yaml)."""
+    """Per-member limits on this machine. None selects the default (see `coterie config policy`)."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 

@@ -8,6 +8,7 @@ from typing import Final, Literal
 import structlog
 import trio
 
+from coterie.settings.model import Live, RestartFor, list_marked
 from coterie.settings.settings import Settings, find_settings_path, load_settings
 from coterie.settings.suspicious_values import find_suspicious_values
 from coterie_protocols.errors import UserError
@@ -43,16 +44,17 @@ class SettingsReloader:
         self._file_state = self._read_file_state()
         self.initial = self._configured = load_settings(config, overrides)
         self.current = self.initial
-        """The settings in effect: those passed to `subscribe` follow the file, and the others are from `initial`."""
+        """The settings in effect: the live ones follow the file, and the others are from `initial`."""
         self.restart_requested = False
         self._error = ""
-        self._subscribers: list[tuple[Collection[str], Callable[[Settings], None] | None]] = []
+        self._subscribers: list[tuple[Collection[str], Callable[[Settings], None]]] = []
         self._checks: list[Callable[[Settings], object]] = []
-        # Setting `listen` to its default value still ends the optional addresses.
-        self._fixed_parts: dict[str, Callable[[Settings], object]] = {"listen": Settings.list_optional_listen_addresses}
+        self._live = set(list_marked(type(self.initial), *Live))
 
-    def subscribe(self, names: Collection[str], apply: Callable[[Settings], None] | None = None) -> None:
-        """Declare that these settings need no restart, and call `apply` whenever one of them changes."""
+    def subscribe(self, names: Collection[str], apply: Callable[[Settings], None]) -> None:
+        """Call `apply` whenever one of these live settings changes."""
+        if fixed := set(names) - self._live:
+            raise ValueError(f"not declared as live: {', '.join(sorted(fixed))}")
         self._subscribers.append((names, apply))
 
     def rerun_on_change(self, names: Collection[str], work: Callable[[Settings], Awaitable[None]]) -> BackgroundTask:
@@ -69,9 +71,9 @@ class SettingsReloader:
         self.subscribe(names, lambda _: scope.cancel())
         return run_work
 
-    def require_restart(self, name: str, get_value: Callable[[Settings], object]) -> None:
-        """Declare that a part of a subscribed setting needs a restart if the result of `get_value` changes."""
-        self._fixed_parts[name] = get_value
+    def require_restart(self, name: str) -> None:
+        """Declare that this daemon cannot apply a change of a live setting."""
+        self._live.remove(name)
 
     def add_check(self, check: Callable[[Settings], object]) -> None:
         """Treat the file as invalid if `check` raises UserError for its settings."""
@@ -102,7 +104,7 @@ class SettingsReloader:
         self._configured, self._error = settings, ""
         self.current = settings.model_copy(update={name: getattr(self.initial, name) for name in self._find_pending()})
         for names, apply in self._subscribers:
-            if apply is not None and not changed.isdisjoint(names):
+            if not changed.isdisjoint(names):
                 apply(self.current)
         if changed:
             log.info("settings changed", names=sorted(changed), restart_needed=self._list_restart_needed())
@@ -132,13 +134,22 @@ class SettingsReloader:
     def _list_restart_needed(self) -> tuple[str, ...]:
         if self._configured is self.initial:
             return ()
-        parts = (name for name, get in self._fixed_parts.items() if get(self.initial) != get(self._configured))
-        return tuple(sorted({*self._find_pending(), *parts}))
+        old, new = self._select_fixed_parts(self.initial), self._select_fixed_parts(self._configured)
+        return tuple(sorted({*self._find_pending(), *(name for name in old if old[name] != new[name])}))
+
+    def _select_fixed_parts(self, settings: Settings) -> dict[str, object]:
+        parts = {
+            f"{name}.{marker.key}": marker.select(getattr(getattr(settings, name), marker.key))
+            for name in self._live
+            for marker in type(settings).model_fields[name].metadata
+            if isinstance(marker, RestartFor)
+        }
+        # Setting `listen` to its default value still ends the optional addresses.
+        return {**parts, "listen": settings.list_optional_listen_addresses()}
 
     def _find_pending(self) -> set[str]:
-        """Return the changed settings that have no subscriber."""
-        reloadable = {name for names, _ in self._subscribers for name in names}
-        return _find_changes(self.initial, self._configured) - reloadable
+        """Return the changed settings that are not live."""
+        return _find_changes(self.initial, self._configured) - self._live
 
     def _read_file_state(self) -> tuple[Path, tuple[int, ...]]:
         path = find_settings_path(self._config)

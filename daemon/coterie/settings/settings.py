@@ -1,4 +1,4 @@
-"""The settings, with their defaults and limits, and the precedence of their sources.
+"""Loads and validates the settings of the core and of the features.
 
 From highest to lowest precedence: the command line, the environment (COTERIE_LEASE_S=3), one YAML file, and the
 defaults. Lists in the environment are comma-separated. `coterie config` documents every setting.
@@ -7,98 +7,37 @@ defaults. Lists in the environment are comma-separated. `coterie config` documen
 import difflib
 import os
 import re
-import socket
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, Literal, get_args
+from typing import Any, Final, get_args
 
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
-from coterie.features.monitoring.settings import NotifySetting, PingConfig, PingSetting
+from coterie.features import list_settings_targets, load_target
 from coterie.formats.humanize import truncate_to_fit
 from coterie.formats.secret_url import redact_user_info
-from coterie.settings.github_setting import GitHubConfig, GitHubSetting
-from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
-from coterie.settings.keep_setting import KeepConfig, KeepSetting
-from coterie.settings.pause_setting import PauseConfig, PauseSetting
-from coterie.settings.policy_setting import PolicyConfig, PolicySetting
-from coterie.settings.run_links_setting import (
-    DashboardConfig,
-    DashboardSetting,
-    MetricsConfig,
-    MetricsSetting,
-    RunLinksConfig,
-    RunLinksSetting,
-)
+from coterie.settings.declarations import CoreSettings
+from coterie.settings.model import ModelT, SettingsModel, combine_models
 from coterie.settings.settings_fields import (
-    NAME_CHARS_MAX,
-    AbsolutePath,
-    ActionDirectories,
-    ActionPatterns,
-    Amounts,
-    AnnounceAddresses,
-    BlobReaders,
-    Cores,
-    Days,
-    DeniedPeers,
-    Destinations,
-    Directories,
-    DnsServer,
-    GitAddress,
-    HttpAddress,
-    HttpsAddresses,
-    Integer,
-    JobNetwork,
-    Labels,
-    ListenAddresses,
-    Name,
-    PeerAddresses,
-    Seconds,
-    Size,
-    SocketPath,
-    VariablePatterns,
     deduplicate,
 )
-from coterie.settings.settings_file import SettingsFile, read_settings_file
+from coterie.settings.settings_file import SettingsFile, read_settings_file, replace_key
 from coterie.system.locations import (
     CONFIG_VARIABLE,
     ENVIRONMENT_PREFIX,
     SYSTEM_CONFIG,
-    get_default_data_dir,
-    get_default_socket,
     list_default_config_files,
     may_exist,
 )
-from coterie.system.machine import count_cpus, get_architecture, get_default_labels, get_machine_resources
+from coterie.system.machine import get_architecture, get_default_labels
 from coterie_protocols.errors import UserError
-from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
 from coterie_protocols.workflow.syntax.tags import TAGS, strip_routing_tags
 
-SLOTS_MAX: Final = ANNOUNCED_CLAIMS_MAX
-"""The maximum number of slots. It is limited because each heartbeat lists the claims that it renews."""
-ENGINE_STEPS_MAX: Final = 4096
 QUOTED_CHARS_MAX: Final = 100
-IPFS_NODES: Final = (
-    "/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN",
-    "/dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa",
-    "/dnsaddr/bootstrap.libp2p.io/p2p/QmbLHAnMoJPWSCR5Zhtx6BHJX9KiKNN6tpvbUcqanj75Nb",
-    "/dnsaddr/bootstrap.libp2p.io/p2p/QmcZf59bWwK5XFi76CZX8cbJ4BhTzzA3gU1ZjYZcYW3dwt",
-    "/dnsaddr/va1.bootstrap.libp2p.io/p2p/12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8",
-)
-"""The public DHT bootstrap nodes that Kubo uses (see its config/bootstrap_peers.go)."""
-IP_SERVICES: Final = (
-    "https://api.ipify.org",
-    "https://api6.ipify.org",
-    "https://checkip.amazonaws.com",
-    "https://icanhazip.com",
-    "https://ifconfig.me/ip",
-)
-"""Services that report this machine's public IP address, run by independent operators.
-
-The first two are the IPv4 and IPv6 endpoints of the same service.
-"""
 LATEST_UBUNTU_ALIASES: Final = ("ubuntu-slim", "ubuntu-26.04")
 """The labels that a machine also accepts if it stands in for ubuntu-latest."""
 NETWORK_KEY_FILE: Final = "swarm.key"
@@ -108,120 +47,16 @@ OPTION_NAMES: Final = {"labels": "--label", "lease_s": "--lease"}
 """Command-line options whose names differ from those of their settings."""
 
 
-def _get_default_name() -> str:
-    return (socket.gethostname().split(".")[0] or "peer")[:NAME_CHARS_MAX]
-
-
-def _get_default_slots() -> int:
-    return min(count_cpus(), SLOTS_MAX)
-
-
-def _get_default_engine_steps() -> int:
-    return max(2, count_cpus())
-
-
-class Settings(BaseSettings):
-    """All settings. Name suffixes give the units. Use `load_settings`, which produces readable errors."""
+class Settings(BaseSettings, CoreSettings):
+    """The settings. Use `load_settings`, which adds those of the features and produces readable errors."""
 
     model_config = SettingsConfigDict(env_prefix=ENVIRONMENT_PREFIX, frozen=True, extra="forbid", validate_default=True)
 
-    data_dir: AbsolutePath = Field(default_factory=get_default_data_dir)
-    socket: SocketPath = Field(default_factory=get_default_socket)
-    socket_group: str = ""
-    name: Name = Field(default_factory=_get_default_name)
-
-    listen: ListenAddresses = ("/ip4/0.0.0.0/tcp/7411",)
-    announce: AnnounceAddresses = ()
-    port_mapping: bool = True
-    relay_for: Literal["members", "anyone", "nobody"] = "members"
-    transfer_bytes_per_s_max: Size | None = Field(default=None, ge=250_000, le=1024**4)
-    deny: DeniedPeers = ()
-    network_key: AbsolutePath | None = None
-
-    bootstrap: PeerAddresses = ()
-    local_discovery: bool = True
-    public_network: bool | None = None
-    ipfs_nodes: PeerAddresses = IPFS_NODES
-    ip_services: HttpsAddresses = IP_SERVICES
-    dns_server: DnsServer | None = None
-
-    labels: Labels = ()
-    stands_in_for: Labels = ("ubuntu-latest", "ubuntu-24.04", "ubuntu-22.04")
-    slots: Integer = Field(default_factory=_get_default_slots, ge=0, le=SLOTS_MAX)
-    machine_cpus: Cores | None = Field(default=None, ge=0.001, le=4096.0)
-    machine_memory: Size | None = Field(default=None, ge=1024**2, le=1024**5)
-    pause: PauseSetting = PauseConfig()
-    policy: PolicySetting = PolicyConfig()
-
-    lease_s: Seconds = Field(default=12.0, ge=1.0, le=3600.0)
-    presence_interval_s: Seconds = Field(default=10.0, ge=0.2, le=600.0)
-    stagger_s: Seconds = Field(default=0.5, ge=0.01, le=60.0)
-    settle_s: Seconds = Field(default=0.25, ge=0.0, le=60.0)
-    when_isolated: Literal["continue", "stop"] = "continue"
-    shutdown: Literal["release", "finish"] = "release"
-    grace_s: Seconds = Field(default=10.0, ge=0.0, le=60.0)
-
-    isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] = "auto"
-    isolation_shows: Directories = ()
-    untrusted_isolation: Literal["strict", "standard"] = "strict"
-    untrusted_shows: Directories = ()
-    untrusted_reaches: Destinations = ()
-    job_network: JobNetwork = True
-    job_env: VariablePatterns = ()
-    job_mirror_credentials: bool = False
-    job_graphics: bool = True
-    job_tool_cache: AbsolutePath | None = None
-    job_cpus: Cores = Field(default=0.0, ge=0.0, le=4096.0)
-    job_memory: Size = Field(default_factory=compute_default_job_memory, ge=1024**2, le=1024**5)
-    job_disk: Size | None = Field(default=None, ge=1024**2, le=1024**5)
-    job_processes: Integer = Field(default=JOB_PROCESSES, ge=8, le=4_194_304)
-    job_files: Integer = Field(default=JOB_FILES, ge=64, le=1_048_576)
-    container_engine: Literal["auto", "podman", "docker", "none"] = "auto"
-    container_credentials: bool = False
-
-    announce_interval_s: Seconds = Field(default=0.1, ge=0.1, le=60.0)
-    anti_entropy_interval_s: Seconds = Field(default=30.0, ge=0.5, le=3600.0)
-
-    blob_readers: BlobReaders = ()
-
-    repository_interval_s: Seconds = Field(default=5.0, ge=0.1, le=86_400.0)
-    github: GitHubSetting = GitHubConfig()
-
-    inbox_max: Integer = Field(default=1024, ge=16, le=1_000_000)
-    blob_bytes_max: Size = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
-    keep: KeepSetting = KeepConfig()
-    artifacts_across_repositories: bool = False
-    cache_bytes_max: Size = Field(default=10 * 1024**3, ge=0, le=1024**5)
-    log_bytes_max: Size = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
-
-    action_overrides: ActionDirectories = Field(default_factory=dict[str, Path])
-    action_mirrors: AbsolutePath | None = None
-    action_mirrors_public: bool = False
-    action_url: GitAddress = ACTION_URL
-    action_credentials: bool = False
-    action_cache: AbsolutePath | None = None
-    action_lock_ignore_unknown: bool = False
-    skip_actions: ActionPatterns = ()
-    skip_other_platforms: bool | None = None
-
-    engine_steps: Integer = Field(default_factory=_get_default_engine_steps, ge=1, le=ENGINE_STEPS_MAX)
-    engine_queue_max: Integer = Field(default=1000, ge=1, le=1_000_000)
-    engine_resources: Amounts = Field(default_factory=get_machine_resources)
-    engine_durability: Literal["strict", "relaxed"] = "strict"
-    engine_keep_days: Days = Field(default=30.0, ge=0.0, le=36_500.0)
-    engine_keep_bytes: Size = Field(default=4 * 1024**3, ge=1024**2, le=1024**4)
-    otel_endpoint: HttpAddress = ""
-
-    metrics: MetricsSetting = MetricsConfig()
-    dashboard: DashboardSetting = DashboardConfig()
-    run_links: RunLinksSetting = RunLinksConfig()
-    pull_request_comments: Literal["auto", "always", "never"] = "auto"
-
-    notify: NotifySetting = ()
-    pings: PingSetting = PingConfig()
-
-    log_level: Literal["debug", "info", "warning", "error"] = "info"
-    log_format: Literal["auto", "json", "console"] = "auto"
+    def read(self, model: type[ModelT]) -> ModelT:
+        """Return these settings as the model of an installed feature."""
+        if not isinstance(self, model):
+            raise TypeError(f"no installed feature names {model.__name__} as its `settings`")
+        return self
 
     def find_network_key_file(self) -> Path | None:
         """Return the private network's key file, or None if this peer is not in a private network."""
@@ -268,13 +103,23 @@ class Settings(BaseSettings):
         return (init_settings,)
 
 
+def load_feature_models(left_out: bool = False) -> list[type[SettingsModel]]:
+    """Import the models of the installed features, or of the features that are left out."""
+    return [load_target(target) for target in list_settings_targets(left_out)]
+
+
+def get_settings_model() -> type[Settings]:
+    """Return the model that has the settings of the core and of all installed features."""
+    return combine_models(Settings, *load_feature_models())
+
+
 def load_settings(config: Path | None = None, overrides: Mapping[str, object] | None = None) -> Settings:
     """Load the settings. `overrides` come from the command line, and None values are ignored.
 
     Raise a single UserError that lists every invalid value with its file and line, variable or option.
     """
     file = _load_settings_file(config)
-    environment = EnvSettingsSource(Settings)()
+    environment = EnvSettingsSource(get_settings_model())()
     options = {key: value for key, value in (overrides or {}).items() if value is not None}
     return validate_settings(file, environment, options)
 
@@ -283,11 +128,29 @@ def validate_settings(file: SettingsFile, environment: Mapping[str, object], opt
     """Merge and validate the three sources. Raise UserError like `load_settings`."""
     values = {**file.values, **environment, **options}
     try:
-        return Settings.model_validate(values)
+        return get_settings_model().model_validate(values)
     except ValidationError as error:
-        errors = _redact_errors(error.errors(), values)
+        errors = error.errors()
+    if (remaining := _omit_left_out_defaults(file.values, errors)) != file.values:
+        return validate_settings(replace(file, values=remaining), environment, options)
+    errors = _redact_errors(errors, values)
     problems = dict.fromkeys(_format_problem(details, file, environment, options) for details in errors)
     raise UserError("\n".join(problems), "list all settings and their defaults with: coterie config")
+
+
+def _omit_left_out_defaults(values: Mapping[str, object], errors: list[ErrorDetails]) -> Mapping[str, object]:
+    """Remove the unknown keys that are defaults of a left-out feature, so that a file written with it stays valid."""
+    unknown = [error for error in errors if error["type"] == "extra_forbidden"]
+    if unknown and (left_out := load_feature_models(left_out=True)):
+        complete = combine_models(Settings, *load_feature_models(), *left_out)
+        for error in unknown:
+            keys, value = list(map(str, error["loc"])), error["input"]
+            for key in reversed(keys):
+                value = {key: value}
+            with suppress(ValidationError):  # the caller reports the key as unknown
+                if getattr(complete.model_validate(value), keys[0]) == getattr(complete(), keys[0]):
+                    values = replace_key(values, keys, None)
+    return values
 
 
 def redact_setting(value: Any, is_valid: bool = True) -> Any:
@@ -305,7 +168,9 @@ def _redact_errors(errors: list[ErrorDetails], values: Mapping[str, object]) -> 
     """Validate the invalid settings again without their logins, so that no validator can quote a part of one."""
     by_key = {str(error["loc"][0]): error for error in errors}
     try:
-        Settings.model_validate({key: redact_setting(value, key not in by_key) for key, value in values.items()})
+        get_settings_model().model_validate(
+            {key: redact_setting(value, key not in by_key) for key, value in values.items()}
+        )
     except ValidationError as error:
         if errors := [details for details in error.errors() if details["loc"][0] in by_key]:
             return errors
@@ -319,7 +184,7 @@ def find_setting_origins(config: Path | None = None) -> dict[str, str]:
     Raise UserError if the settings file is unreadable or invalid.
     """
     file = _load_settings_file(config)
-    variables = {key: ENVIRONMENT_PREFIX + key.upper() for key in EnvSettingsSource(Settings)()}
+    variables = {key: ENVIRONMENT_PREFIX + key.upper() for key in EnvSettingsSource(get_settings_model())()}
     return {**{key: file.locate((key,)) for key in file.values}, **variables}
 
 
@@ -359,7 +224,7 @@ def _format_problem(
     else:
         source = file.locate(error["loc"])
     if error["type"] == "extra_forbidden":
-        valid_keys = list(_list_keys(Settings))
+        valid_keys = list(_list_keys(get_settings_model()))
         suggestions = difflib.get_close_matches(name.lower().replace("-", "_"), valid_keys, n=1, cutoff=0.5)
         return f"{source}: unknown setting `{name}`" + (f"; did you mean `{suggestions[0]}`?" if suggestions else "")
     return f"{source}: `{name}`: {_format_reason(error)}"

@@ -248,6 +248,11 @@ def _validate_destination(text: str) -> str:
     return text
 
 
+def is_loopback(address: str) -> bool:
+    """Return whether HOST:PORT is a loopback address."""
+    return is_loopback_host(address.rpartition(":")[0].strip("[]"))
+
+
 def deduplicate(items: tuple[str, ...]) -> tuple[str, ...]:
     """Remove duplicates, preserving order."""
     return tuple(dict.fromkeys(items))

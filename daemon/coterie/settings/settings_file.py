@@ -5,10 +5,10 @@ The line of every setting is recorded for error messages. The key file uses Kubo
 
 import re
 from base64 import b64decode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import yaml
 
@@ -77,6 +77,17 @@ def _parse_settings(path: Path, loader: yaml.SafeLoader) -> SettingsFile:
         if value is not None:
             values[key] = value
     return SettingsFile(path, values, lines)
+
+
+def replace_key(mapping: object, keys: Sequence[str], value: object) -> dict[str, Any]:
+    """Return a copy of `mapping` with a nested key replaced, or removed if `value` is None."""
+    result = dict(mapping) if isinstance(mapping, dict) else {}
+    new_value = value if len(keys) == 1 else replace_key(result.get(keys[0]), keys[1:], value) or None
+    if new_value is None:
+        result.pop(keys[0], None)
+    else:
+        result[keys[0]] = new_value
+    return result
 
 
 def read_network_key(path: Path) -> bytes:

@@ -6,7 +6,7 @@ Earlier releases accepted these values, so a daemon only warns about them. `cote
 from collections.abc import Iterator
 from typing import Final
 
-from coterie.settings.settings import Settings
+from coterie.settings.settings import Settings, load_feature_models
 
 PLAUSIBLE_BYTES_MIN: Final = 64 * 1024
 """A smaller amount of disk space or memory is presumably a number that lacks its unit."""
@@ -24,9 +24,7 @@ def find_suspicious_values(settings: Settings) -> Iterator[str]:
     for name, size in sizes.items():
         if 0 < size < PLAUSIBLE_BYTES_MIN:
             yield f"`{name}: {size:g}` means {size:g} bytes; add a unit, as in {size:g}GiB"
-    for target in settings.notify:
-        for ref in target.scope.refs:
-            if not ref.startswith(("refs/", "*", "!")):
-                yield f"`refs: {ref}` in `notify` matches nothing; write the full ref, as in refs/heads/{ref}"
+    for model in load_feature_models():
+        yield from model.find_suspicious_values(settings.read(model))
     if "log_bytes_max" in settings.model_fields_set and settings.log_bytes_max > settings.blob_bytes_max:
         yield "`log_bytes_max` exceeds `blob_bytes_max`, so the longest logs cannot be stored; raise `blob_bytes_max`"

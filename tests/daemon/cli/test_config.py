@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from coterie.settings.settings import Settings, load_settings
+from coterie.settings.settings import get_settings_model, load_settings
 from support.cli_runner import run_command
 
 
@@ -20,7 +20,7 @@ def _no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_output_is_a_settings_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     printed = tmp_path / "printed.yaml"
     printed.write_text(run_command(capsys, "config").out)
-    assert load_settings(printed) == Settings()
+    assert load_settings(printed) == get_settings_model()()
     document = run_command(capsys, "config", "--json").json()
     assert {setting["name"]: setting["default"] for setting in document["settings"]} == yaml.safe_load(
         printed.read_text()

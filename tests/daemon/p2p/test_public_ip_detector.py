@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from coterie.p2p import BootstrapSystem, PublicIPDetector
-from coterie.settings.settings import IP_SERVICES
+from coterie.settings.declarations import IP_SERVICES
 from support.fake_web_server import Reply, serve_fake_web
 
 PUBLIC_IP, OTHER_IP = "192.88.99.7", "192.88.99.8"

@@ -5,9 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from coterie.app.local.standalone_settings import load_standalone_settings
 from coterie.app.runner_settings import build_runner_settings
-from coterie.settings.job_settings import CACHE_FILE, JobSettings, load_job_settings
-from coterie.settings.settings import load_settings
+from coterie.settings.job_settings import CACHE_FILE, load_job_settings
+from coterie.settings.model import LOCAL_RUNS, list_marked
+from coterie.settings.settings import Settings, load_settings
 from coterie_protocols.errors import UserError
 
 ALL_FIELDS = """
@@ -60,7 +62,7 @@ def assert_current() -> None:
     expected = load_settings()
     for settings in (load_job_settings(), load_job_settings()):
         assert settings.github.runner_dir == expected.github.runner_dir
-        for name in set(JobSettings._fields) - {"github"}:
+        for name in set(list_marked(Settings, LOCAL_RUNS)) - {"github"}:
             assert getattr(settings, name) == getattr(expected, name), name
 
 
@@ -74,7 +76,26 @@ def test_cached_settings_equal_validated_settings(file: Path, text: str, monkeyp
 
 
 def test_the_example_sets_every_field() -> None:
-    assert {line.partition(":")[0] for line in ALL_FIELDS.strip().splitlines()} == set(JobSettings._fields)
+    assert {line.partition(":")[0] for line in ALL_FIELDS.strip().splitlines()} == set(
+        list_marked(Settings, LOCAL_RUNS)
+    )
+
+
+def test_variable_of_a_job_setting_is_read_without_a_file(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("COTERIE_CONFIG")
+    monkeypatch.setattr("coterie.app.local.standalone_settings.list_default_config_files", tuple)
+    for name in set(list_marked(Settings, LOCAL_RUNS)) - {"name", "data_dir", "socket", "slots", "grace_s", "github"}:
+        with monkeypatch.context() as patch:
+            patch.setenv(f"COTERIE_{name.upper()}", "")
+            patch.setenv("COTERIE_LEASE_S", "never")
+            with pytest.raises(UserError, match="lease_s"):
+                load_standalone_settings()
+
+
+def test_cache_has_only_the_marked_settings(file: Path) -> None:
+    file.write_text("otel_endpoint: http://ci:hunter2@example.org\ngithub: {app_id: hunter2, app_key: /key}")
+    assert_current()
+    assert "hunter2" not in (file.parent / "coterie" / CACHE_FILE).read_text()
 
 
 def test_every_source_invalidates_the_cache(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,8 @@ import pytest
 import yaml
 
 from coterie.features.runners.scopes import RunnerConfig
-from coterie.settings.settings import Settings, load_settings
+from coterie.settings.reference import render_reference
+from coterie.settings.settings import Settings, get_settings_model, load_settings
 from coterie.system.locations import list_default_config_files
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy
@@ -16,7 +17,7 @@ CONFIG = Path(__file__).resolve().parents[3] / "config"
 
 @pytest.fixture(autouse=True)
 def _clean_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    for key in ("CONFIG", *(name.upper() for name in Settings.model_fields)):
+    for key in ("CONFIG", *(name.upper() for name in get_settings_model().model_fields)):
         monkeypatch.delenv(f"COTERIE_{key}", raising=False)
     for key in ("STATE_DIRECTORY", "RUNTIME_DIRECTORY", "XDG_STATE_HOME", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"):
         monkeypatch.delenv(key, raising=False)
@@ -35,10 +36,15 @@ def _get_error(config: Path | None = None, **overrides: object) -> str:
     return caught.value.message
 
 
+def test_example_file_is_current() -> None:
+    text = (CONFIG / "coterie.yaml").read_text(encoding="utf-8")
+    assert text == render_reference(), "run: coterie config > config/coterie.yaml"
+
+
 def test_example_file_lists_every_setting_with_its_default() -> None:
     documented = yaml.safe_load((CONFIG / "coterie.yaml").read_text(encoding="utf-8"))
-    assert list(documented) == list(Settings.model_fields)
-    assert load_settings(CONFIG / "coterie.yaml") == Settings()
+    assert list(documented) == list(get_settings_model().model_fields)
+    assert load_settings(CONFIG / "coterie.yaml") == get_settings_model()()
     machine_dependent = {"data_dir", "socket", "name", "slots", "engine_steps", "engine_resources"}
     machine_dependent |= {"job_memory", "job_disk", "job_tool_cache", "machine_cpus", "machine_memory"}
     others = {
@@ -170,7 +176,7 @@ def test_a_named_file_must_exist(tmp_path: Path) -> None:
 
 
 def test_empty_file_gives_the_defaults(tmp_path: Path) -> None:
-    assert load_settings(_write_config(tmp_path, "# nothing\n")) == Settings()
+    assert load_settings(_write_config(tmp_path, "# nothing\n")) == get_settings_model()()
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from importlib.resources import files
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,9 +28,7 @@ class ExplainedSetting:
 
 
 def _complete(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    return [
-        setting.name for setting in _parse_settings(_read_settings_template()) if setting.name.startswith(incomplete)
-    ]
+    return [setting.name for setting in _parse_settings(_render_reference()) if setting.name.startswith(incomplete)]
 
 
 class ConfigCommand(click.Command):
@@ -66,7 +63,7 @@ def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None
     unset NAME` change the settings file: ~/.config/coterie/coterie.yaml, or /etc/coterie/coterie.yaml for the system
     daemon. Does not need a daemon.
     """
-    text = _read_settings_template()
+    text = _render_reference()
     selected = _select_settings(list(_parse_settings(text)), names)
     if current or file is not None:
         _print_current(selected, file, as_json)
@@ -81,8 +78,10 @@ def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None
         print("\n".join(setting.text.rstrip() for setting in selected) if names else text.rstrip())
 
 
-def _read_settings_template() -> str:
-    return files("coterie.settings").joinpath("settings.yaml").read_text(encoding="utf-8")
+def _render_reference() -> str:
+    from coterie.settings.reference import render_reference
+
+    return render_reference()
 
 
 def _parse_settings(text: str) -> Iterator[ExplainedSetting]:

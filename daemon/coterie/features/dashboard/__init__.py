@@ -7,6 +7,7 @@ from coterie.features import Command, Feature
 
 FEATURE = Feature(
     install="install:install",
+    settings="settings:DashboardSettings",
     commands=(
         Command(
             "dashboard",

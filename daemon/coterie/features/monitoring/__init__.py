@@ -4,6 +4,7 @@ from coterie.features import Command, Feature
 
 FEATURE = Feature(
     install="install:install",
+    settings="settings:MonitoringSettings",
     commands=(
         Command(
             "notify",

@@ -11,19 +11,20 @@ from coterie.features.monitoring.notifications.summarizer import ChangeSummarize
 from coterie.features.monitoring.pings.service import PingService
 from coterie.features.monitoring.reloading import ReloadableNotifications
 from coterie.features.monitoring.routes import add_notification_routes, check_notifications
+from coterie.features.monitoring.settings import MonitoringSettings
 from coterie.forge.sync.outages import find_outages
-from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 
 
 def install(host: FeatureHost) -> None:
-    node, settings, extensions = host.node, host.settings, host.extensions
+    node, settings, extensions = host.node, host.read_settings(MonitoringSettings), host.extensions
     details = RunDetails(node.runs, host.blobs, host.blob_fetcher, host.links.get_url)
     summarizer = ChangeSummarizer(host.daemon, node.members.get_name, details)
 
     commenter = PullRequestCommenter(node, summarizer, settings.pull_request_comments, host.links.get_base_url)
     host.reloader.subscribe(
-        ("pull_request_comments",), lambda changed: setattr(commenter, "mode", changed.pull_request_comments)
+        ("pull_request_comments",),
+        lambda changed: setattr(commenter, "mode", changed.read(MonitoringSettings).pull_request_comments),
     )
     extensions.update_pull_request_comment, extensions.may_quote_logs = commenter.update, commenter.may_quote_logs
 
@@ -32,17 +33,17 @@ def install(host: FeatureHost) -> None:
     extensions.checks.append(lambda: check_notifications(notifications.status()))
     add_notification_routes(extensions.routes, notifications)
 
-    alerts = AlertMetrics(node, settings.data_dir, unix_ms, partial(find_outages, node))
+    alerts = AlertMetrics(node, host.settings.data_dir, unix_ms, partial(find_outages, node))
     extensions.metrics += (alerts, DiskMetrics(host.inventory))
     if (config := settings.metrics).address:
-        token = read_token(config.token_file, settings.data_dir)
+        token = read_token(config.token_file, host.settings.data_dir)
         server = MetricsServer(config.address, token, host.daemon.render_metrics, config.certificate, config.key)
         server.check()
         extensions.tasks.append(server.run)
 
 
 def _build_notifications(
-    host: FeatureHost, summarizer: ChangeSummarizer, settings: Settings
+    host: FeatureHost, summarizer: ChangeSummarizer, settings: MonitoringSettings
 ) -> tuple[NotificationService, PingService]:
     pings = PingService(
         settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), host.node, summarizer

@@ -7,6 +7,7 @@ import trio
 from coterie.features.monitoring.notifications.service import NotificationService
 from coterie.features.monitoring.notifications.views import NotificationsView, NotificationTestView
 from coterie.features.monitoring.pings.service import PingService
+from coterie.features.monitoring.settings import MonitoringSettings
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 
@@ -15,15 +16,15 @@ class ReloadableNotifications:
     """The `NotificationsApi` of the services that `build` returns for the current settings."""
 
     def __init__(
-        self, reloader: SettingsReloader, build: Callable[[Settings], tuple[NotificationService, PingService]]
+        self, reloader: SettingsReloader, build: Callable[[MonitoringSettings], tuple[NotificationService, PingService]]
     ) -> None:
         self._build = build
-        self._notifications, self._pings = build(reloader.current)
+        self._notifications, self._pings = build(reloader.current.read(MonitoringSettings))
         reloader.subscribe(("notify", "pings"), self._replace_services)
         self.run = reloader.rerun_on_change(("notify", "pings"), self._run_services)
 
     def _replace_services(self, settings: Settings) -> None:
-        self._notifications, self._pings = self._build(settings)
+        self._notifications, self._pings = self._build(settings.read(MonitoringSettings))
 
     async def _run_services(self, _: Settings) -> None:
         async with trio.open_nursery() as nursery:

@@ -1,21 +1,29 @@
-"""The `notify` and `pings` settings: targets for failure notifications and for heartbeat pings.
+"""The settings for notifications, pings, pull request comments and the metrics endpoint.
 
 Target URLs are secrets. Errors never include them, and listings show only the service.
 """
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Annotated, Final, cast
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Annotated, Final, Literal, cast
 
 import yaml
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, SecretStr, model_serializer
+from pydantic import (
+    BeforeValidator,
+    Field,
+    PlainSerializer,
+    SecretStr,
+    model_serializer,
+    model_validator,
+)
 from pydantic_settings import NoDecode
 
 from coterie.features.monitoring.notifications.result_changes import MATCH_ALL, NotificationFilter
 from coterie.features.monitoring.notifications.targets import NotificationTarget, parse_target
 from coterie.features.monitoring.pings.requests import PLACEHOLDERS, find_unknown_placeholders
 from coterie.formats.secret_url import is_http, is_secret_reference, is_url, redact_url
-from coterie.settings.settings_fields import build_map_parser
+from coterie.settings.model import Live, SettingsModel
+from coterie.settings.settings_fields import AbsolutePath, HostPort, build_map_parser, is_loopback
 
 TARGETS_MAX: Final = 8
 SCHEDULES_MAX: Final = 100
@@ -23,15 +31,14 @@ URL_EXAMPLE: Final = "expected a value like https://alerts.example.com/hook, env
 _URL_SEPARATOR: Final = re.compile(r"\s+|,\s*(?=[a-zA-Z][a-zA-Z0-9+.-]*:)")
 """A comma separates URLs only before a scheme, because URLs may contain commas."""
 FORMAT_ERROR: Final = "must be a list of URLs, or of maps like {url: …, secret: …, refs: [refs/heads/main]}"
+CommentMode = Literal["auto", "always", "never"]
 
 
-class TargetConfig(BaseModel):
+class TargetConfig(SettingsModel):
     """A notification target. `secret` signs webhook payloads. It and `url` may be env:NAME or file:PATH.
 
     `scope` restricts notifications to the listed `repositories`, `refs` and `events`.
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     url: SecretStr
     secret: SecretStr = SecretStr("")
@@ -114,10 +121,8 @@ PingUrl = Annotated[
 ]
 
 
-class PingConfig(BaseModel):
+class PingConfig(SettingsModel):
     """The keys of the `pings` setting. `schedules` is keyed by registered workflow name, with `*` as the default."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
     coterie: PingUrl | None = None
     schedules: Annotated[dict[str, PingUrl], BeforeValidator(_validate_schedules)] = Field(
@@ -135,3 +140,75 @@ class PingConfig(BaseModel):
 
 PingSetting = Annotated[PingConfig, NoDecode, BeforeValidator(build_map_parser("{coterie: https://…}"))]
 NotifySetting = Annotated[tuple[TargetConfig, ...], NoDecode, BeforeValidator(_parse_targets)]
+
+
+class MetricsConfig(SettingsModel):
+    """The keys of the `metrics` setting. Without `address`, metrics are served only on the control socket.
+
+    `token_file` holds the bearer token for scrapers. By default the daemon generates one in its data directory.
+    `certificate` and `key` are PEM files. TLS is required for non-loopback addresses, to protect the token.
+    """
+
+    address: HostPort = ""
+    token_file: AbsolutePath | None = None
+    certificate: AbsolutePath | None = None
+    key: AbsolutePath | None = None
+
+    @model_validator(mode="after")
+    def _validate_listener(self) -> "MetricsConfig":
+        if (self.certificate is None) != (self.key is None):
+            raise ValueError("`certificate` and `key` must be set together; both are PEM files")
+        if not self.address:
+            if self.certificate or self.token_file:
+                raise ValueError("`address` is required, for example 127.0.0.1:9411")
+        elif self.certificate is None and not is_loopback(self.address):
+            raise ValueError(
+                f"`{self.address}` is reachable from other machines: set `certificate` and `key` for TLS, or "
+                "listen on 127.0.0.1"
+            )
+        return self
+
+
+MetricsSetting = Annotated[MetricsConfig, NoDecode, BeforeValidator(build_map_parser("{address: '127.0.0.1:9411'}"))]
+
+
+class MonitoringSettings(SettingsModel):
+    """The settings of this feature."""
+
+    metrics: MetricsSetting = MetricsConfig()
+    """TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is
+    set.
+      address: 127.0.0.1:9411                  # metrics are served at /metrics
+      token_file: /etc/coterie/metrics.token   # token that Prometheus must send. Default: a generated metrics.token in
+                                               # data_dir
+      certificate: /etc/coterie/tls.pem        # TLS certificate and key in PEM format. Both are required if other
+      key: /etc/coterie/tls.key                # machines can reach the address"""
+
+    pull_request_comments: Annotated[CommentMode, Live.NOW] = "auto"
+    """Whether to show the failing log lines of a pull request in one comment: `always`, `never`, or `auto`, which
+    comments only on private repositories, and only if no machine serves run links."""
+
+    notify: Annotated[NotifySetting, Live.NOW] = ()
+    """Targets to notify when a previously successful workflow fails, and when it succeeds again
+    (docs/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package Apprise.
+    The URLs are treated as secrets, and are shown only in abbreviated form.
+      - https://alerts.example.com/hook       # receives a JSON document
+      - env:SLACK_URL                         # read the URL from this environment variable of the daemon
+      - file:/etc/coterie/phone               # read the URL, such as ntfy://ntfy.example.com/on-call, from this file
+      - {url: "https://…", secret: "…"}       # sign requests like GitHub webhooks; env: and file: also work here
+      - {url: "slack://…", refs: [refs/heads/main], events: [schedule, push]}  # only matching runs; also `repositories`
+    """
+
+    pings: Annotated[PingSetting, Live.NOW] = PingConfig()
+    """Dead man's switch: pings to an external monitoring service, which raises an alert when the pings stop
+    (docs/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
+      coterie: https://hc-ping.com/UUID           # pinged every minute, by one machine for the whole coterie
+      schedules:                                  # pinged when a registered workflow starts, succeeds or fails
+        nightly: https://hc-ping.com/UUID         # the key is the name that `coterie workflow registered` shows
+        "*": https://hc-ping.com/KEY/{workflow}   # all other workflows"""
+
+    def find_suspicious_values(self) -> Iterator[str]:
+        for target in self.notify:
+            for ref in target.scope.refs:
+                if not ref.startswith(("refs/", "*", "!")):
+                    yield f"`refs: {ref}` in `notify` matches nothing; write the full ref, as in refs/heads/{ref}"

@@ -2,4 +2,4 @@
 
 from coterie.features import Feature
 
-FEATURE = Feature(needs=("coterie.features.dashboard",), install="install:install")
+FEATURE = Feature(needs=("coterie.features.dashboard",), install="install:install", settings="settings:PeopleSettings")

@@ -7,13 +7,14 @@ from coterie.cluster.health_checks import CheckView
 from coterie.features.host import FeatureHost
 from coterie.features.people.actions import PersonActions
 from coterie.features.people.comment_commands import CommentCommands
+from coterie.features.people.settings import PeopleSettings
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.routes import Backend
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 
 def install(host: FeatureHost) -> None:
-    node, repositories, config = host.node, host.repositories, host.settings.run_links
+    node, repositories, config = host.node, host.repositories, host.read_settings(PeopleSettings).run_links
     people = PersonActions(node, repositories, host.reruns)
     repositories.sync.serve_comments = CommentCommands(people).serve
     host.extensions.resolve_approvers = people.resolve_approvers

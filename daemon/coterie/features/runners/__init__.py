@@ -8,6 +8,7 @@ from coterie.features import Command, Feature
 
 FEATURE = Feature(
     install="install:install",
+    settings="settings:RunnersSettings",
     commands=(
         Command(
             "runners", "command:runners", "Provide self-hosted runners on this machine.", "Runners", group="github"

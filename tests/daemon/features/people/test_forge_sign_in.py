@@ -11,6 +11,7 @@ import pytest
 from coterie.api.routing import Api
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.runs.links import RunLinks
+from coterie.features.people.settings import WebServerConfig
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.oauth import OAuthClient
 from coterie.features.people.web.routes import Backend
@@ -18,7 +19,6 @@ from coterie.forge.client.api import GitHubApi
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.permissions import fetch_permission, find_command_obstacles, is_team_member, resolve_approver
-from coterie.settings.run_links_setting import RunLinksConfig
 from coterie_protocols.clock.people import Person
 from coterie_protocols.errors import UserError
 from daemon.features.people.test_people import World, github, world  # noqa: F401
@@ -39,7 +39,7 @@ async def open_site(world: World, app: OAuthApp, secret_file: Path) -> AsyncGene
     links = RunLinks(harness.peer.node, node.peer_harness.key, URL)
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
     sign_in = {"forge": world.github.url, "client_id": app.client_id, "client_secret_file": secret_file}
-    server = build_web_server(RunLinksConfig(url=URL, sign_in=sign_in), Backend(harness.replica, *services, True))
+    server = build_web_server(WebServerConfig(url=URL, sign_in=sign_in), Backend(harness.replica, *services, True))
     mounts = {URL: httpx.ASGITransport(server.build_app(Api(pytest.fail, get_all_routes())))}
     async with httpx.AsyncClient(mounts=mounts, base_url=URL, headers={"origin": URL}, trust_env=False) as browser:
         yield browser

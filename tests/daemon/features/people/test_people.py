@@ -20,13 +20,13 @@ from coterie.cluster.views import EnvironmentView, RunView
 from coterie.features.people import comment_commands
 from coterie.features.people.comment_commands import COMMANDS_PER_POLL_MAX, FLOOD_RESERVED_WRITES
 from coterie.features.people.comments import AGE_MS_MAX
+from coterie.features.people.settings import WebServerConfig
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.routes import Backend
 from coterie.features.people.web.sessions import PersonSessions
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError
 from coterie.forge.command_syntax import parse_command
-from coterie.settings.run_links_setting import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
@@ -404,7 +404,7 @@ async def test_only_a_signed_in_writer_approves_a_fork(world: World) -> None:
     assert "or a person with write access: coterie approve" in request.jobs[0].reason
     links = RunLinks(harness.peer.node, node.peer_harness.key, url)
     services = (node.service, OverviewService(node.service), links, harness.registry, harness.service, harness.people)
-    config = RunLinksConfig(url=url, sign_in={"forge": world.github.url, "client_id": "client"})
+    config = WebServerConfig(url=url, sign_in={"forge": world.github.url, "client_id": "client"})
     app = build_web_server(config, Backend(harness.replica, *services, True)).build_app(
         Api(AsyncMock(), get_all_routes())
     )

@@ -17,10 +17,10 @@ from coterie.api.routing import LINK, READER, WRITER
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.views import ObstacleView
+from coterie.features.people.settings import WebServerConfig
 from coterie.features.people.web.sessions import SESSION_S, PersonSessions
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.hosts import parse_host
-from coterie.settings.run_links_setting import RunLinksConfig
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import TryLater
@@ -380,4 +380,4 @@ async def test_a_link_leads_a_signed_in_reader_to_the_full_page(web: WebHarness)
 @pytest.mark.parametrize("url", ["", f"{URL}/coterie"])
 def test_sign_in_needs_an_origin_of_its_own(url: str) -> None:
     with pytest.raises(ValidationError, match="without a path"):
-        RunLinksConfig(url=url, sign_in={"forge": FORGE, "client_id": "client"})
+        WebServerConfig(url=url, sign_in={"forge": FORGE, "client_id": "client"})

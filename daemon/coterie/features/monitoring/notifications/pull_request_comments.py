@@ -4,13 +4,14 @@ import hmac
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final
 
 import structlog
 
 from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.features.monitoring.notifications.notification import ChangeSummary, format_error, format_tests
 from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer
+from coterie.features.monitoring.settings import CommentMode
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
@@ -20,7 +21,6 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.runs.run import Run
 
-CommentMode = Literal["auto", "always", "never"]
 """`auto` comments only on private repositories, and only if no machine serves run links."""
 MARKER: Final = "<!-- coterie: pull request -->"
 COMMENT_BYTES_MAX: Final = 60_000

@@ -2,6 +2,7 @@
 
 import os
 
+from coterie.features.people.settings import SignInConfig, WebServerConfig
 from coterie.features.people.web.oauth import OAuthClient
 from coterie.features.people.web.routes import Backend
 from coterie.features.people.web.server import WebServer
@@ -9,12 +10,12 @@ from coterie.features.people.web.sessions import PersonSessions
 from coterie.features.people.web.sign_in import SignIn
 from coterie.features.people.web.viewers import PermissionCache
 from coterie.forge.hosts import parse_host
-from coterie.settings.run_links_setting import SIGN_IN_CALLBACK_PATH, RunLinksConfig, SignInConfig
+from coterie.settings.run_links_setting import SIGN_IN_CALLBACK_PATH
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 
 
-def build_web_server(config: RunLinksConfig, backend: Backend) -> WebServer:
+def build_web_server(config: WebServerConfig, backend: Backend) -> WebServer:
     """Raise UserError if the sign-in settings are unusable."""
     if config.sign_in is None:
         return WebServer(config.address, backend, None)
