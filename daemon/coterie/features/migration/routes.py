@@ -7,7 +7,8 @@ from pydantic import Field
 from coterie.api.bodies import NoBody
 from coterie.api.routing import Routes
 from coterie.cluster.requests import PathText
-from coterie.features.migration.views import MigrationOperations, MigrationStep, MigrationView
+from coterie.features.migration.service import MigrationService
+from coterie.features.migration.views import MigrationStep, MigrationView
 
 
 class MigrateRepositoryBody(NoBody):
@@ -25,7 +26,7 @@ class MigrateRepositoryBody(NoBody):
     confirmed: Annotated[tuple[PathText, ...], Field(max_length=10_000)] | None = None
 
 
-def add_migration_routes(routes: Routes, migrations: MigrationOperations) -> None:
+def add_migration_routes(routes: Routes, migrations: MigrationService) -> None:
     @routes.post("/v1/repositories/migrate")
     async def migrate(body: MigrateRepositoryBody) -> MigrationView:
         """Plan, shadow, move or give back the workflows that a forge's own Actions run."""

@@ -39,7 +39,7 @@ from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOP
 
 @dataclass(slots=True)
 class MigrationService:
-    """Implements `MigrationOperations`. One step runs at a time."""
+    """Applies the steps of migrations, one at a time."""
 
     commands: RepositoryCommands
     sharing: SharedValueService
@@ -56,7 +56,11 @@ class MigrationService:
         is_dry_run: bool,
         confirmed: tuple[str, ...] | None = None,
     ) -> MigrationView:
-        """Apply a step. The repository is added first if necessary, with no workflow running on the coterie."""
+        """Apply a step to the given workflow files, or to all for which it is possible.
+
+        The repository is added first if necessary, with no workflow running on the coterie. If `confirmed` is not
+        None, change nothing unless it equals `chosen` followed by `changes`.
+        """
         added, sync = self.commands.poller.added, self.commands.poller.sync
         if not sync.replica.local.may("admin"):
             raise NotAllowed("only an admin can migrate a repository", f"use an admin's machine; {LOST_ADMIN_HINT}")

@@ -1,7 +1,7 @@
-"""The request, the views and the service of `coterie repository migrate`."""
+"""The steps and the views of `coterie repository migrate`."""
 
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Literal
 
 MigrationStep = Literal["plan", "shadow", "move", "undo"]
 
@@ -70,23 +70,3 @@ class MigrationView:
     changes: tuple[str, ...]
     notes: tuple[str, ...]
     schema: Literal["coterie.migration/1"] = "coterie.migration/1"
-
-
-class MigrationOperations(Protocol):
-    """The service behind the route for migrations. Errors are UserErrors."""
-
-    async def migrate(
-        self,
-        location: str,
-        token: str,
-        step: MigrationStep,
-        files: tuple[str, ...],
-        *,
-        is_dry_run: bool,
-        confirmed: tuple[str, ...] | None = None,
-    ) -> MigrationView:
-        """Apply a step to the given workflow files, or to all for which it is possible.
-
-        If `confirmed` is not None, change nothing unless it equals `chosen` followed by `changes`.
-        """
-        ...
