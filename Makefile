@@ -21,7 +21,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
-.PHONY: help install descriptions demo quick test lint format types check coverage bench simulate nightly soak package package-test service-test lock clean
+.PHONY: help install descriptions demo quick test lint format generate types check coverage bench simulate nightly soak package package-test service-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -61,6 +61,9 @@ lint: $(DEVELOPMENT) ## Run ruff and check the import contracts
 format: $(DEVELOPMENT) ## Format the code and apply ruff's fixes
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
+
+generate: $(DEVELOPMENT) ## Regenerate the files that are derived from the source
+	cd tests && ../$(BIN)/python -m support.generate_documents
 
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(MYPY)

@@ -120,7 +120,7 @@ def _measure_long_log(client: Client, size: int) -> Iterator[Figure]:
 
 
 def _measure_first_load(client: Client) -> Iterator[Figure]:
-    url = client.open_dashboard()["url"]
+    url = client.post("/v1/dashboard")["url"]
     samples: list[list[float]] = get_browser().visit(url, PAINT, url)
     paint, answered, empty = (percentile(times, 50) for times in zip(*samples, strict=True))
     yield Figure(what="first paint", value=paint, unit="ms", goal=300, floor=empty, floor_is="an empty page")
@@ -130,7 +130,7 @@ def _measure_first_load(client: Client) -> Iterator[Figure]:
 
 def _measure_update_latency(client: Client, count: int) -> Iterator[Figure]:
     """Measure the time from the response to a submission until the run appears on the dashboard."""
-    url = client.open_dashboard()["url"]
+    url = client.post("/v1/dashboard")["url"]
     submitted: dict[str, int] = {}
     with ThreadPoolExecutor(1) as pool:
         page = pool.submit(get_browser().visit, url, UPDATE_SCRIPT, (count + 3) * UPDATE_INTERVAL_S * 1e3, path="/now")
@@ -148,7 +148,7 @@ def _measure_many_dashboards(client: Client, pid: int, watched_s: float, idle: f
     """Measure the load of many dashboards. They are simulated, because real browsers would starve the daemon."""
     with ExitStack() as pages:
         for _ in range(PAGES):
-            pages.enter_context(_simulate_dashboard(client.open_dashboard()["url"]))
+            pages.enter_context(_simulate_dashboard(client.post("/v1/dashboard")["url"]))
         time.sleep(SETTLING_S)
         cost = measure_usage([pid], watched_s)[0].cpu_percent
     time.sleep(SETTLING_S)

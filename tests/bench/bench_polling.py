@@ -19,6 +19,7 @@ if __name__ == "__main__":
 
 from bench.bench_traffic import DAY_S, DEFAULT_SETTINGS, WORKFLOWS
 from bench.figures import Effort, Figure, main
+from coterie.client.calls.client import GIT_TIMEOUT_S
 from namespaces.lab import Lab, Machine, has_lab
 from namespaces.scattered import NamespaceCluster
 from support.fake_forge.forge import FakeForge
@@ -76,7 +77,7 @@ def measure_forge(name: str, serve: Callable[[Path], AbstractContextManager[Forg
         stack.callback(cluster.end)
         daemon = cluster.start_member("server", machine, DEFAULT_SETTINGS, env)
         daemon.wait_until_ready()
-        daemon.client.add_repository({"location": f"{url}/acme/app"})
+        daemon.client.post("/v1/repositories/add", {"location": f"{url}/acme/app"}, timeout_s=GIT_TIMEOUT_S)
         wait_for_polls(daemon, WARM_UP_POLLS)
         before, started_at = read_loopback_bytes(machine), time.monotonic()
         wait_for_polls(daemon, polls)

@@ -36,6 +36,7 @@ from bench.figures import Effort, Figure, main
 from bench.installations import ROOT, Installation
 from bench.testnets import wait_until
 from coterie.actions.runner.spare_preparer import IDLE_S
+from coterie.client.calls.client import GIT_TIMEOUT_S
 from support.git_repository import WorkTree
 
 PULL_REQUESTS: Final = {Effort.QUICK: 3, Effort.NORMAL: 20, Effort.LONG: 50}
@@ -134,7 +135,11 @@ def serve_coterie(tree: WorkTree, home: Path, profiles: dict[Event, Profile], *,
     env = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "GH_", "GITHUB_"))}
     with serve_webhooks(Installation(home, ROOT), {"isolation": "walled"}, env) as (forge, client, http):
         repo, git_dir = forge.state.push("acme/app", {"README": ""}), str(home / "git/acme/app.git")
-        client.add_repository({"location": f"{forge.url}/acme/app", "reuse_results": reuses})
+        client.post(
+            "/v1/repositories/add",
+            {"location": f"{forge.url}/acme/app", "reuse_results": reuses},
+            timeout_s=GIT_TIMEOUT_S,
+        )
 
         def list_results(commit: str) -> set[str]:
             return {status["state"] for status in repo.statuses if status["sha"] == commit} - {"pending"}

@@ -17,7 +17,7 @@ if __name__ == "__main__":
 from bench.bench_idle import measure_usage, read_cpu_seconds
 from bench.figures import Effort, Figure, main
 from bench.testnets import make_client, make_workflow, testnet, wait_until_finished
-from coterie.client.calls.client import Client
+from coterie.client.calls.client import GIT_TIMEOUT_S, Client
 
 JOBS: Final = {Effort.QUICK: (10, 80), Effort.NORMAL: (40, 500), Effort.LONG: (40, 1_000)}
 COMBINATIONS_MAX: Final = 250
@@ -57,7 +57,7 @@ def measure_event_ms(client: Client, pid: int) -> float:
     """Return the CPU milliseconds for an event that triggers no workflow."""
     before = read_cpu_seconds(pid)
     for _ in range(EVENTS):
-        client.trigger({"event": "issues"})
+        client.post("/v1/triggers", {"event": "issues"}, timeout_s=GIT_TIMEOUT_S)
     return 1000 * (read_cpu_seconds(pid) - before) / EVENTS
 
 

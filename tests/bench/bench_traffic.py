@@ -19,6 +19,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
+from coterie.client.calls.client import GIT_TIMEOUT_S
 from coterie.settings.settings import Settings
 from namespaces.lab import Lab, Machine, has_lab
 from namespaces.scattered import NamespaceCluster, wait_until_all_connected
@@ -82,7 +83,7 @@ def measure_members(count: int, effort: Effort) -> Figure:
         for number in range(1, count):
             cluster.at_home(f"laptop{number}", **DEFAULT_SETTINGS)
         wait_until_all_connected(*cluster.daemons.values())
-        poller.client.add_repository({"location": f"{forge.url}/acme/app"})
+        poller.client.post("/v1/repositories/add", {"location": f"{forge.url}/acme/app"}, timeout_s=GIT_TIMEOUT_S)
         machines, connected_at = cluster.machines.values(), time.monotonic()
         until(lambda: is_steady(machines), bool, SETTLING_S_MAX)
         before, started_at = list(map(read_counters, machines)), time.monotonic()

@@ -23,7 +23,7 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, main, percentile
 from bench.installations import RELEASE, TIMES_RELEASE_MAX, Installation, install_versions
 from bench.testnets import wait_until, wait_until_finished
-from coterie.client.calls.client import Client
+from coterie.client.calls.client import GIT_TIMEOUT_S, Client
 from coterie.forge.sync.webhook import SECRET_VARIABLE, compute_signature
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
@@ -77,7 +77,7 @@ def serve_repository(version: Installation) -> Generator[Callable[[], tuple[floa
     with serve_webhooks(version, {}, {}) as (forge, client, http):
         repo = forge.state.push("acme/app", {".github/workflows/ci.yml": WORKFLOW % folder})
         clone = WorkTree.create(folder / "clone")
-        client.add_repository({"location": f"{forge.url}/acme/app"})
+        client.post("/v1/repositories/add", {"location": f"{forge.url}/acme/app"}, timeout_s=GIT_TIMEOUT_S)
 
         def time_push() -> tuple[float, float]:
             nonlocal repo

@@ -65,7 +65,7 @@ class ChaosTest:
         """Run a healthy phase, then `duration_s` of faults, and wait until all machines agree on all results."""
         with self.cluster.running():
             for node in self.nodes:
-                node.daemon.client.set_environment("production", {"protected": True})
+                node.daemon.client.put("/v1/environments/production", {"protected": True})
             self._run_healthy_phase()
             stop = threading.Event()
             with ThreadPoolExecutor(len(self.nodes) + 1) as pool:

@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from coterie.client.calls.client import GIT_TIMEOUT_S
 from coterie.system.wall_clock import unix_ms
 from namespaces.chaos_cluster import RECOVERY_S_MAX, ChaosCluster, Fault, disconnect
 from namespaces.chaos_history import parse_ledger
@@ -95,7 +96,11 @@ class PushChaosTest:
         self._work.commit({".github/workflows/ship.yml": WORKFLOW % {"ledger": self._ledger, "ref": DEPLOYED_REF}})
         self._work.git("push", "--quiet", "origin", f"HEAD:refs/heads/{DEPLOYED_REF}")
         for node in self.cluster.nodes:
-            node.daemon.client.add_repository({"location": f"{gitea.url}/{REPOSITORY}", "token": gitea.tokens[ADMIN]})
+            node.daemon.client.post(
+                "/v1/repositories/add",
+                {"location": f"{gitea.url}/{REPOSITORY}", "token": gitea.tokens[ADMIN]},
+                timeout_s=GIT_TIMEOUT_S,
+            )
         self.cluster.wait_until_final()
 
     def _list_faults(self) -> dict[str, Fault]:

@@ -91,7 +91,7 @@ class DashboardClient:
 def serve_dashboard(fake_daemon: FakeDaemon, directory: Path) -> Generator[Callable[[], str]]:
     """Serve the dashboard, and yield a function that returns a new login URL on each call."""
     with serve_executions(directory, fake_daemon, Dashboard("127.0.0.1:0", enabled=False)) as socket:
-        yield lambda: str(Client(socket).open_dashboard()["url"])
+        yield lambda: str(Client(socket).post("/v1/dashboard")["url"])
 
 
 @contextmanager
@@ -108,6 +108,6 @@ def find_accessibility_violations(
     chromium: Browser, daemon: DaemonProcess, paths: list[str], ready_selector: str
 ) -> list[str]:
     """Check the pages in wide light and narrow dark layouts, after waiting for the element `ready_selector`."""
-    url = str(daemon.client.open_dashboard()["url"])
+    url = str(daemon.client.post("/v1/dashboard")["url"])
     violations: list[str] = chromium.visit(url, ACCESSIBILITY_SCRIPT, {"paths": paths, "readySelector": ready_selector})
     return violations

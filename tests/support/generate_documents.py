@@ -1,64 +1,53 @@
-"""Generates `coterie/formats/documents.py` from the view dataclasses of the daemon.
+"""Generates the types of the documents that clients read, from the views of the declared routes: `make generate`.
 
-Run it after changing a view: `python tests/support/generate_documents.py`.
+A type is written once the source names it. It goes to the `documents.py` of the feature that defines its view, or else
+to `coterie/formats/documents.py`.
 """
 
 import dataclasses
 import json
-import pkgutil
-from collections.abc import Mapping, Sequence
+import re
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Literal, Union, get_args, get_origin
 
-TARGET = Path(__file__).parents[2] / "daemon/coterie/formats/documents.py"
+from coterie.features import FEATURES
+from support.assembly import get_all_routes
+
+SOURCE = Path(__file__).parents[2] / "daemon"
+SHARED_PACKAGE = "coterie.formats"
 HEADER = '''"""The types of the JSON documents that clients read from the daemon.
 
-Do not edit: tests/support/generate_documents.py generates this file from the view dataclasses, which describe the
-fields. At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
-A `NotRequired` key has a default in its view, and an older daemon may omit it.
-"""
+Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
+{}"""
 
 from typing import Any, Literal, NotRequired, TypedDict
 '''
-FOOTER = "RunOrExecutionDocument = RunDocument | ExecutionDocument\n"
-RESPONSES = {
-    "coterie.features.dashboard.dashboard": "DashboardView",
-    "coterie.api.routes.machine": "ServedJobsView",
-    "coterie.api.routes.network": "NetworkView TriesView",
-    "coterie.api.routes.blobs": "BlobView",
-    "coterie.cluster.members.views": "MembersView InviteView "
-    "RemovalView ReplacementView RolesView HeirView DrainView RecoveryView",
-    "coterie.cluster.runs.links": "RunLinkView",
-    "coterie.cluster.members.voters": "VotersView",
-    "coterie.cluster.overview.insights.views": "HistoriesView DeploymentsView PendingDeploymentsView TimingsView",
-    "coterie.cluster.overview.views": "RunRowsView",
-    "coterie.cluster.tasks.views": "TasksView",
-    "coterie.features.migration.views": "MigrationView",
-    "coterie.cluster.triggers.polling_views": "AppKeyHoldersView DiscoveryView",
-    "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",
-    "coterie.cluster.views": "RunsView RunStepsView ArtifactsView ClockView StatusView VerifyView "
-    "CopiesView ValuesView EnvironmentsView",
-    "coterie.engine.service.views": "ExecutionView StepsView ExplanationView MetricsView",
-    "coterie.cluster.health_checks": "ChecksView",
-    "coterie.features.monitoring.notifications.views": "NotificationsView NotificationTestView",
-    "coterie.features.oidc.service": "OidcView",
-    "coterie.cluster.retention.views": "DiskView FreedView KeptRunView",
-}
-"""The views that clients read, by module. The views nested in them are included automatically."""
+SHARED_NOTE = """\
+At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
+A `NotRequired` key has a default in its view, and an older daemon may omit it.
+"""
+SHARED_FOOTER = "RunOrExecutionDocument = RunDocument | ExecutionDocument\n"
 RENAMED = {
     "coterie.executions.views.StepView": "ExecutionStep",
     "coterie.engine.service.views.StepsView": "ExecutionSteps",
 }
 """Names for the views whose class name is ambiguous."""
+_DOCUMENT_NAME = re.compile(r"\b[A-Z]\w*Document\b")
+
+
+def get_document_name(view: type) -> str:
+    return RENAMED.get(f"{view.__module__}.{view.__name__}", view.__name__.removesuffix("View")) + "Document"
 
 
 class DocumentWriter:
     """Translates dataclasses into the source of TypedDicts, each after the ones that it refers to."""
 
     def __init__(self) -> None:
-        self.sources: list[str] = []
-        self._views: dict[str, type] = {}
+        self.sources: dict[type, str] = {}
 
     def translate(self, hint: Any) -> str:
         """Return the type that a value of type `hint` has after a round trip through JSON."""
@@ -83,31 +72,71 @@ class DocumentWriter:
         return "list[Any]" if origin is tuple else "Any"
 
     def _define(self, view: type) -> str:
-        name = RENAMED.get(f"{view.__module__}.{view.__name__}", view.__name__.removesuffix("View")) + "Document"
-        if name in self._views:
-            if self._views[name] is not view:
-                raise ValueError(f"{view} and {self._views[name]} are both named {name}: add one to RENAMED")
-            return name
-        self._views[name] = view
-        lines = [f"class {name}(TypedDict):"]
-        for field in dataclasses.fields(view):
-            hint = self.translate(field.type)
-            has_default = (field.default, field.default_factory) != (dataclasses.MISSING, dataclasses.MISSING)
-            if has_default and field.name != "schema":
-                hint = f"NotRequired[{hint}]"
-            lines.append(f"    {field.name}: {hint}")
-        self.sources.append("\n".join(lines) + "\n")
+        name = get_document_name(view)
+        if view not in self.sources:
+            lines = [f"class {name}(TypedDict):"]
+            for field in dataclasses.fields(view):
+                hint = self.translate(field.type)
+                has_default = (field.default, field.default_factory) != (dataclasses.MISSING, dataclasses.MISSING)
+                if has_default and field.name != "schema":
+                    hint = f"NotRequired[{hint}]"
+                lines.append(f"    {field.name}: {hint}")
+            self.sources[view] = "\n".join(lines) + "\n"
         return name
 
 
-def generate() -> str:
-    """Return the source of the documents module."""
-    writer = DocumentWriter()
-    for module, views in RESPONSES.items():
-        for view in views.split():
-            writer.translate(pkgutil.resolve_name(f"{module}:{view}"))
-    return "\n\n".join([HEADER, *writer.sources, FOOTER])
+def translate_used(views: Iterable[type], names: set[str]) -> dict[type, str]:
+    """Return the source of each document in `names`, among `views` and the views in them, and of those it contains."""
+    available, used = DocumentWriter(), DocumentWriter()
+    for view in views:
+        available.translate(view)
+    for view in available.sources:
+        if get_document_name(view) in names:
+            used.translate(view)
+    named: dict[str, type] = {}
+    for view in used.sources:
+        name = get_document_name(view)
+        if named.setdefault(name, view) is not view:
+            raise ValueError(f"{view} and {named[name]} are both named {name}: add one to RENAMED")
+    return used.sources
+
+
+def generate() -> dict[Path, str]:
+    """Return the text of each package's documents module, which is empty if the package needs none."""
+    paths = {package: SOURCE / package.replace(".", "/") / "documents.py" for package in (SHARED_PACKAGE, *FEATURES)}
+    handwritten = "".join(path.read_text() for path in SOURCE.rglob("*.py") if path not in paths.values())
+    views = [route.view for route in get_all_routes() if route.view is not None]
+    sources = translate_used(views, set(_DOCUMENT_NAME.findall(handwritten)))
+    return {path: _write_module(package, sources, path) for package, path in paths.items()}
+
+
+def _find_package(view: type) -> str:
+    return next((package for package in FEATURES if f"{view.__module__}.".startswith(f"{package}.")), SHARED_PACKAGE)
+
+
+def _write_module(package: str, sources: Mapping[type, str], path: Path) -> str:
+    own = [source for view, source in sources.items() if _find_package(view) == package]
+    if not own:
+        return ""
+    if package == SHARED_PACKAGE:
+        return _fix_imports("\n\n".join([HEADER.format(SHARED_NOTE), *own, SHARED_FOOTER]), path)
+    imports = "".join(
+        f"from {_find_package(view)}.documents import {get_document_name(view)}\n"
+        for view in sources
+        if _find_package(view) != package
+    )
+    return _fix_imports("\n\n".join([HEADER.format("") + imports, *own]), path)
+
+
+def _fix_imports(text: str, path: Path) -> str:
+    """Remove the unused imports, and sort the others."""
+    command = [sys.executable, "-m", "ruff", "check", "--quiet", "--fix", "--select=F401,I", f"--stdin-filename={path}"]
+    return subprocess.run(command, input=text, stdout=subprocess.PIPE, text=True, check=True, cwd=SOURCE).stdout
 
 
 if __name__ == "__main__":
-    TARGET.write_text(generate())
+    for target, module in generate().items():
+        if module:
+            target.write_text(module)
+        else:
+            target.unlink(missing_ok=True)

@@ -86,7 +86,7 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(top, tmp_path, m
             add_repository(daemon, home / f"{name}.git")
         assert daemon.run_command("oidc", "--enable", "--issuer", ISSUER, "--export", tmp_path / "public").code == 0
         vault.trust(tmp_path / "public")
-        subjects = daemon.client.describe_oidc()["subjects"]
+        subjects = daemon.client.get("/v1/oidc")["subjects"]
         for name, (repository, subject) in zip(NAMES, sorted(subjects.items()), strict=True):
             secret = {"ssh_key": server.private_key, "known_hosts": server.known_hosts}
             vault.add_role(name, f"{subject}:environment:production", secret)

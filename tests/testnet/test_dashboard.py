@@ -76,7 +76,7 @@ def get_statuses(daemon: DaemonProcess) -> dict[str, str]:
 
 
 def create_login_url(daemon: DaemonProcess) -> str:
-    return str(daemon.client.open_dashboard()["url"])
+    return str(daemon.client.post("/v1/dashboard")["url"])
 
 
 def test_overview_shows_running_failed_and_waiting_runs_on_a_phone(daemon: DaemonProcess, chromium: Browser) -> None:

@@ -77,7 +77,7 @@ def test_each_push_runs_exactly_once_when_the_poller_is_killed(github: FakeForge
 
         def find_poller() -> DaemonProcess | None:
             """Return the daemon that polls and has discovered the repository, if any."""
-            responses = ((daemon, daemon.client.github()) for daemon in cluster.daemons)
+            responses = ((daemon, daemon.client.get("/v1/github")) for daemon in cluster.daemons)
             return next(
                 (
                     daemon
@@ -88,7 +88,11 @@ def test_each_push_runs_exactly_once_when_the_poller_is_killed(github: FakeForge
             )
 
         first: DaemonProcess = until(find_poller, lambda candidate: candidate is not None, FAILOVER_S_MAX)
-        until(first.client.github, lambda response: response["repositories"][0]["looked_at"], FAILOVER_S_MAX)
+        until(
+            lambda: first.client.get("/v1/github"),
+            lambda response: response["repositories"][0]["looked_at"],
+            FAILOVER_S_MAX,
+        )
         push(github, "acme/other", "second\n")
         push(github, "acme/app", "second\n")
         (run,) = wait_for_runs(first, 1)
@@ -102,7 +106,7 @@ def test_each_push_runs_exactly_once_when_the_poller_is_killed(github: FakeForge
         last, before = wait_for_runs(cluster.founder, 2)
         assert "third" in cluster.founder.run_command("workflow", "logs", last["run"], "show").stdout
         assert (before["run"], last["status"]) == (run["run"], "success")
-        [owner] = cluster.founder.client.github()["owners"]
+        [owner] = cluster.founder.client.get("/v1/github")["owners"]
         assert owner["member"] in {daemon.client.status()["peer"] for daemon in cluster.daemons}
         push(github, "acme/app", "fourth\n")
         assert len(wait_for_runs(cluster.founder, 3)) == 3

@@ -50,7 +50,7 @@ def run_command(daemon: DaemonProcess, *arguments: str) -> str:
 
 def decide(daemon: DaemonProcess, run: str, *, reject: bool = False) -> None:
     daemon.wait_for_run(run, lambda run: any(job["approvers"] for job in run["jobs"]), RUN_S_MAX)
-    daemon.client.approve(run, None, reject, "")
+    daemon.client.post(f"/v1/workflows/{run}/approval", {"reject": reject})
     daemon.wait_until_finished(run, RUN_S_MAX)
 
 
@@ -62,7 +62,7 @@ def test_a_flaky_test_is_rerun_deployed_and_rolled_back(
     with run_daemon_with_dashboard(tmp_path) as daemon:
         monkeypatch.setenv("COTERIE_SOCKET", str(daemon.socket))
         client = Client()
-        daemon.client.set_environment("live", {"approvers": [daemon.client.status()["peer"]]})
+        daemon.client.put("/v1/environments/live", {"approvers": [daemon.client.status()["peer"]]})
         failed = daemon.submit(tree.directory / FILE)
         daemon.wait_until_finished(failed, RUN_S_MAX)
         status = run_command(daemon, "status", failed)
@@ -80,14 +80,14 @@ def test_a_flaky_test_is_rerun_deployed_and_rolled_back(
         assert "  ship " in run_command(daemon, "list", "--timings", "--repo", "shop")
 
         query = f"?repository={document['repository']}"
-        url = str(daemon.client.open_dashboard()["url"])
+        url = str(daemon.client.post("/v1/dashboard")["url"])
         assert (
             chromium.visit(url, "return page.locator('.item:has(.flaky) .message').innerText()", path=f"/runs/{failed}")
             == "1 <b> 2"
         )
         paths = [f"/runs/{rerun.id}", f"/deployments{query}", f"/timings{query}"]
         assert find_accessibility_violations(chromium, daemon, paths, ".flaky, .repository, .timings") == []
-        url = str(daemon.client.open_dashboard()["url"])
+        url = str(daemon.client.post("/v1/dashboard")["url"])
         rollback = chromium.visit(url, DEPLOY_AGAIN, path=paths[1], width=390)
         assert f"live is at {second[:7]}" in run_command(daemon, "status", rollback)
         decide(daemon, rollback)

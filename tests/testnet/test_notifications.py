@@ -4,6 +4,7 @@ import json
 import signal
 import threading
 from collections.abc import Iterator
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -70,14 +71,18 @@ def test_target_is_notified_once_per_change_when_the_notifier_is_killed(hook: Fa
     try:
 
         def find_notifier() -> DaemonProcess | None:
-            views = ((daemon, daemon.client.notifications()["targets"][0]) for daemon in cluster.daemons)
+            views = ((daemon, daemon.client.get("/v1/notifications")["targets"][0]) for daemon in cluster.daemons)
             return next((daemon for daemon, target in views if target["is_here"]), None)
 
         first: DaemonProcess = until(find_notifier, lambda candidate: candidate is not None, NOTIFY_S_MAX)
         failed = run_ci(cluster.founder, tmp_path, 1)
         # The notification would be repeated unless the other daemons know that it was sent.
         for daemon in cluster.daemons:
-            until(daemon.client.notifications, lambda document: document["targets"][0]["told_at"], NOTIFY_S_MAX)
+            until(
+                partial(daemon.client.get, "/v1/notifications"),
+                lambda document: document["targets"][0]["told_at"],
+                NOTIFY_S_MAX,
+            )
         (document,) = hook.requests
         assert (document["is_signed"], [(change["run"], change["result"]) for change in document["changes"]]) == (
             True,

@@ -75,12 +75,12 @@ def test_a_job_logs_in_to_vault_without_a_key_on_its_machine(tmp_path):
         assert two.wait_until_finished(run, DEADLINE_S)["status"] == "success"
         assert "gets no OpenID Connect token" in two.run_command("logs", run).stdout
 
-        one.client.set_roles("two", ["admin", "submit"])
+        one.client.post("/v1/members/roles", {"member": "two", "roles": ["admin", "submit"]})
         two.wait_for_run(run, lambda _: "admin" in two.client.status()["roles"])
-        two.client.enable_oidc()
-        one.wait_for_run(run, lambda _: any(key["signer"] == "two" for key in one.client.describe_oidc()["keys"]))
+        two.client.post("/v1/oidc/enable")
+        one.wait_for_run(run, lambda _: any(key["signer"] == "two" for key in one.client.get("/v1/oidc")["keys"]))
         assert "verifiers accept its keys" in one.run_command("peer", "remove", "two", "--yes").stderr
-        assert {key["signer"] for key in one.client.describe_oidc()["keys"]} == {"one"}
+        assert {key["signer"] for key in one.client.get("/v1/oidc")["keys"]} == {"one"}
 
 
 @pytest.mark.nightly
@@ -96,13 +96,13 @@ def test_commands_report_a_missing_and_a_former_signer(tmp_path, monkeypatch):
         assert doctor_asks_for_a_signer()
         assert "verifiers" not in one.run_command("peer", "role", "two", "admin", "submit").stderr
         until(two.client.status, lambda status: "admin" in status["roles"], DEADLINE_S)
-        two.client.enable_oidc(ISSUER)
-        until(one.client.describe_oidc, lambda document: document["keys"], DEADLINE_S)
+        two.client.post("/v1/oidc/enable", {"issuer": ISSUER})
+        until(lambda: one.client.get("/v1/oidc"), lambda document: document["keys"], DEADLINE_S)
         assert not doctor_asks_for_a_signer()
         assert "verifiers accept its keys" in one.run_command("peer", "role", "two", "submit").stderr
         assert doctor_asks_for_a_signer()
         until(two.client.status, lambda status: "admin" not in status["roles"], DEADLINE_S)
-        one.client.set_roles("two", ["admin", "submit"])
+        one.client.post("/v1/members/roles", {"member": "two", "roles": ["admin", "submit"]})
         until(two.client.status, lambda status: "admin" in status["roles"], DEADLINE_S)
         assert "verifiers accept its keys" in two.run_command("leave", "--yes").stderr
 
@@ -120,5 +120,5 @@ def test_job_containers_and_container_actions_get_tokens(tmp_path, monkeypatch):
 """
     with start_pair(tmp_path, {"slots": 0}, {"isolation": "auto"}) as (one, _):
         add_repository(one, tmp_path / "app.git")
-        one.client.enable_oidc(ISSUER)
+        one.client.post("/v1/oidc/enable", {"issuer": ISSUER})
         push_and_succeed(one, work, {FILE: HEAD + jobs, "get.sh": script})

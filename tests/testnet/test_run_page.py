@@ -69,7 +69,7 @@ def failed_run(daemon: DaemonProcess) -> str:
 def visit(
     daemon: DaemonProcess, chromium: Browser, path: str, script: str, argument: object = None, **options: Any
 ) -> Any:
-    return chromium.visit(str(daemon.client.open_dashboard()["url"]), script, argument, path=path, **options)
+    return chromium.visit(str(daemon.client.post("/v1/dashboard")["url"]), script, argument, path=path, **options)
 
 
 JOB = "test%20(3.13%2C%20linux)"

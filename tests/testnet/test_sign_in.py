@@ -241,7 +241,7 @@ def test_a_person_reruns_approves_and_rolls_back_while_a_member_fails(
             options = {"width": 390, "allowed_errors": allowed_errors}
             assert chromium.visit(url, PRELUDE + WRITER, argument, **options) == []
             argument["run"] = wait_for_run(event="workflow_dispatch", awaits_approval=True)
-            link = one.client.issue_run_link(failed)["url"]
+            link = one.client.put(f"/v1/run-links/{failed}")["url"]
             problems, buttons, text, statuses = chromium.visit(link, PRELUDE + READER, argument, **options)
             assert (problems, buttons, statuses) == ([], [], [403, 403, 403, 404])
             assert ("Round totals" in text, "hidden" in text) == (True, False)

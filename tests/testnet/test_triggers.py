@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app.init_and_join import init_coterie
-from coterie.client.calls.client import Document
+from coterie.client.calls.client import GIT_TIMEOUT_S, Document
 from support.git_repository import WorkTree
 from support.real_daemon import DaemonProcess, ThreeDaemonCluster, kill_on_exit, until
 
@@ -48,7 +48,7 @@ def test_push_runs_once_and_registration_survives_a_killed_daemon(cluster: Three
     work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI, "what": "first\n"})
     for daemon in cluster.daemons:
-        daemon.client.watch_repository({"directory": str(work.directory)})
+        daemon.client.post("/v1/repositories", {"directory": str(work.directory)}, timeout_s=GIT_TIMEOUT_S)
     work.commit({"what": "second\n"})
     (run,) = wait_for_runs(cluster.founder, 1)
     assert (run["status"], run["event"]) == ("success", "push")
@@ -56,7 +56,9 @@ def test_push_runs_once_and_registration_survives_a_killed_daemon(cluster: Three
 
     cluster.founder.stop(signal.SIGKILL)
     survivor = cluster.daemons[1]
-    (outcome,) = survivor.client.trigger({"event": "workflow_dispatch"})["outcomes"]
+    (outcome,) = survivor.client.post("/v1/triggers", {"event": "workflow_dispatch"}, timeout_s=GIT_TIMEOUT_S)[
+        "outcomes"
+    ]
     assert outcome["run"], outcome
     assert survivor.wait_until_finished(outcome["run"], RUN_S_MAX)["status"] == "success"
     work.commit({"what": "third\n"})
@@ -91,7 +93,9 @@ def test_a_push_cannot_read_the_secrets_of_another_repository(tmp_path: Path) ->
         work.commit({"a": "2"}, "second")
         (pushed,) = wait_for_runs(daemon, 1)
         submitted = daemon.submit(work.directory / ".github/workflows/ci.yml")
-        (outcome,) = daemon.client.trigger({"event": "workflow_dispatch"})["outcomes"]
+        (outcome,) = daemon.client.post("/v1/triggers", {"event": "workflow_dispatch"}, timeout_s=GIT_TIMEOUT_S)[
+            "outcomes"
+        ]
         for run in (pushed["run"], submitted, outcome["run"]):
             assert daemon.wait_until_finished(run, RUN_S_MAX)["status"] == "success"
             log = daemon.run_command("workflow", "logs", run, "peek").stdout

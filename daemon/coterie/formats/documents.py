@@ -1,176 +1,80 @@
 """The types of the JSON documents that clients read from the daemon.
 
-Do not edit: tests/support/generate_documents.py generates this file from the view dataclasses, which describe the
-fields. At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
+Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
+At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
 A `NotRequired` key has a default in its view, and an older daemon may omit it.
 """
 
 from typing import Any, Literal, NotRequired, TypedDict
 
 
-class DashboardDocument(TypedDict):
-    address: str
-    url: str
-    valid_s: float
-    schema: Literal["coterie.dashboard/1"]
+class IsolationDocument(TypedDict):
+    level: Literal["bwrap", "landlock", "host", "none"]
+    meaning: str
+    refused: dict[str, str]
+    problem: str
+    remedy: str
 
 
-class ServedJobDocument(TypedDict):
-    at: str
-    run: str
-    job: str
-    attempt: int
-    owners: list[str]
-    workflow: str
-    event: str
-    repository: str
-    ref: str
-    secrets: list[str]
-
-
-class ShellAccessDocument(TypedDict):
-    at: str
-    run: str
-    job: str
-    member: str
-    action: str
-
-
-class ServedJobsDocument(TypedDict):
-    kept_since: str
-    jobs: list[ServedJobDocument]
-    shells: NotRequired[list[ShellAccessDocument]]
-    schema: Literal["coterie.served-jobs/1"]
-
-
-class TroubleDocument(TypedDict):
-    what: str
-    fix: str
-
-
-class VerdictDocument(TypedDict):
-    reach: Literal["anywhere", "likely", "relayed", "nearby", "nobody"]
-    how: str
-    troubles: list[TroubleDocument]
-
-
-class OwnAddressDocument(TypedDict):
-    address: str
-    source: Literal["configured", "mapped", "observed", "listened", "relayed"]
-    detail: NotRequired[str]
-
-
-class PathReportDocument(TypedDict):
+class KeptDocument(TypedDict):
     peer: str
-    route: Literal["direct", "relayed", "limited"]
-    relay: str | None
-    is_proxied: bool
-    rtt_s: float | None
-    received_bytes: int
-    sent_bytes: int
-
-
-class DialReportDocument(TypedDict):
-    address: str
-    is_local: bool
-    error: NotRequired[str]
-    is_proxied: NotRequired[bool]
-
-
-class UnreachedReportDocument(TypedDict):
-    peer: str
-    dials: list[DialReportDocument]
-
-
-class ConnectionsReportDocument(TypedDict):
-    members: list[str]
-    strangers: int
-    other_keys: NotRequired[int]
-    paths: NotRequired[list[PathReportDocument]]
-    unreached: NotRequired[list[UnreachedReportDocument]]
-
-
-class PublicIpReportDocument(TypedDict):
-    ipv4: str | None
-    ipv6: str | None
-    age_s: float | None
-    reason: str
-
-
-class MappingReportDocument(TypedDict):
-    gateway: str | None
-    protocol: Literal["PCP", "NAT-PMP", "UPnP"] | None
-    external: str | None
-    ends_in_s: float | None
-    reason: str
-
-
-class NatReportDocument(TypedDict):
-    reachable: Literal["unknown", "yes", "no"]
-    nat: Literal["unknown", "open", "cone", "symmetric"]
-    asked: int
-    observed: list[str]
-
-
-class RelayReportDocument(TypedDict):
-    relays: list[str]
-    peers: list[str]
-    serving: int | None
-    reason: NotRequired[str]
-
-
-class DhtReportDocument(TypedDict):
-    mode: Literal["client"]
-    peers: int
-    provided_age_s: float | None
-    found: int
-
-
-class BootstrapReportDocument(TypedDict):
-    state: Literal["idle", "running", "waiting"]
-    last: str
-    last_age_s: float | None
-    next_in_s: float | None
-
-
-class NetworkReportDocument(TypedDict):
-    addresses: list[OwnAddressDocument]
-    connections: ConnectionsReportDocument
-    public_ip: PublicIpReportDocument | None
-    mapping: MappingReportDocument | None
-    nat: NatReportDocument | None
-    relay: RelayReportDocument | None
-    dht: DhtReportDocument | None
-    bootstrap: BootstrapReportDocument | None
-
-
-class NetworkDocument(TypedDict):
-    verdict: VerdictDocument
-    report: NetworkReportDocument
-    others: int
-    is_joining: NotRequired[bool]
-    schema: Literal["coterie.network/1"]
-
-
-class TryDocument(TypedDict):
-    at: str
-    method: str
-    peer: str | None
-    address: str | None
-    outcome: Literal["connected", "failed", "timeout", "outrun", "found nobody"]
-    reason: str
-    duration_s: float
-
-
-class TriesDocument(TypedDict):
-    tries: list[TryDocument]
-    schema: Literal["coterie.bootstrap/1"]
-
-
-class BlobDocument(TypedDict):
-    cid: str
+    name: str
     size_bytes: int
-    schema: Literal["coterie.blob/1"]
+
+
+class PauseDocument(TypedDict):
+    id: str
+    run: str
+    job: str
+    step: str
+    expires_at: str
+    command: str
+
+
+class StatusDocument(TypedDict):
+    peer: str
+    name: str
+    coterie: str
+    coterie_name: str
+    version: str
+    pid: int
+    uptime_s: float
+    roles: list[str]
+    labels: list[str]
+    slots: int
+    free: int
+    addresses: list[str]
+    members: int
+    connected: int
+    events: int
+    digest: str
+    runs: dict[str, int]
+    running: list[str]
+    data_dir: str
+    isolation: NotRequired[IsolationDocument | None]
+    approvals: NotRequired[list[str]]
+    kept_for: NotRequired[list[KeptDocument]]
+    kept_bytes_max: NotRequired[int]
+    found_bytes: NotRequired[int]
+    tasks: NotRequired[dict[str, int]]
+    workers: NotRequired[int]
+    duties: NotRequired[list[str]]
+    dashboard: NotRequired[str]
+    draining: NotRequired[bool]
+    paused: NotRequired[str]
+    twin: NotRequired[str]
+    outdated: NotRequired[list[str]]
+    unsafe_members: NotRequired[str]
+    old_runs: NotRequired[str]
+    is_excerpt: NotRequired[bool]
+    voters: NotRequired[list[str]]
+    missing_voters: NotRequired[list[str]]
+    lacks_history: NotRequired[bool]
+    unverified_removal: NotRequired[str]
+    pauses: NotRequired[list[PauseDocument]]
+    to_upgrade: NotRequired[list[str]]
+    accepts_packed_trees: NotRequired[bool]
+    schema: Literal["coterie.status/1"]
 
 
 class GpuDocument(TypedDict):
@@ -209,17 +113,17 @@ class MemberDocument(TypedDict):
     capacity: NotRequired[CapacityDocument | None]
 
 
-class SharedInvitationDocument(TypedDict):
-    uses: int
-    members: list[str]
-
-
 class FormerMemberDocument(TypedDict):
     peer: str
     name: str
     by: str
     at: str
     reason: str
+
+
+class SharedInvitationDocument(TypedDict):
+    uses: int
+    members: list[str]
 
 
 class MembersDocument(TypedDict):
@@ -229,487 +133,18 @@ class MembersDocument(TypedDict):
     schema: Literal["coterie.members/1"]
 
 
-class InviteDocument(TypedDict):
-    token: str
-    roles: list[str]
-    labels: list[str]
-    uses: int
-    expires_at: str
-    long_token: NotRequired[str]
-    schema: Literal["coterie.invite/1"]
-
-
-class ReadableSecretDocument(TypedDict):
-    name: str
-    environment: str
-    of: list[str]
-    is_shared: NotRequired[bool]
-
-
-class RemovalDocument(TypedDict):
-    peer: str
-    name: str
-    secrets: list[ReadableSecretDocument]
-    unnamed: NotRequired[int]
-    unaware: NotRequired[list[str]]
-    was_signer: NotRequired[bool]
-    schema: Literal["coterie.removal/1"]
-
-
-class ReplacementDocument(TypedDict):
-    token: str
-    expires_at: str
-    removal: RemovalDocument
-    roles_to_set: NotRequired[list[str]]
-    schema: Literal["coterie.replacement/1"]
-
-
-class RolesDocument(TypedDict):
-    peer: str
-    name: str
-    roles: list[str]
-    invites: bool
-    unaware: NotRequired[list[str]]
-    was_signer: NotRequired[bool]
-    schema: Literal["coterie.roles/1"]
-
-
-class HeirDocument(TypedDict):
-    peer: str
-    name: str
-    schema: Literal["coterie.heir/1"]
-
-
-class HeldTaskDocument(TypedDict):
-    run: str
-    workflow: str
-    task: str
-
-
-class DrainDocument(TypedDict):
-    peer: str
-    name: str
-    draining: bool
-    running: list[HeldTaskDocument]
-    schema: Literal["coterie.drain/1"]
-
-
-class RecoveryDocument(TypedDict):
-    token: str
-    schema: Literal["coterie.recovery/1"]
-
-
-class RunLinkDocument(TypedDict):
-    run: str
-    url: str
-    schema: Literal["coterie.run-link/1"]
-
-
-class VoterDocument(TypedDict):
-    peer: str
-    name: str
-    reachable: bool
-    restored: NotRequired[bool]
-
-
-class VotersDocument(TypedDict):
-    voters: list[VoterDocument]
-    has_quorum: bool
-    named: bool
-    forced_by: NotRequired[str | None]
-    pending: NotRequired[list[VoterDocument]]
-    outdated: NotRequired[list[str]]
-    schema: Literal["coterie.voters/1"]
-
-
-class PastOutcomeDocument(TypedDict):
-    run: str
-    commit: str
-    outcome: Literal["passed", "failed"]
-    ended_at: str
-
-
-class HistoryDocument(TypedDict):
-    job: str
-    suite: str
-    name: str
-    outcome: Literal["passed", "failed"]
-    is_flaky: bool
-    history: list[PastOutcomeDocument]
-
-
-class HistoriesDocument(TypedDict):
-    run: str
-    tests: list[HistoryDocument]
-    is_complete: bool
-    schema: Literal["coterie.test-histories/1"]
-
-
-class CommitDocument(TypedDict):
-    sha: str
-    title: str
-    author: str
-    url: str
-
-
-class DeploymentDocument(TypedDict):
-    run: str
-    job: str
-    status: Literal["success", "failure", "cancelled", "skipped"]
-    ended_at: str
-    ref: str
-    commit: CommitDocument
-    url: str
-    requested_by: str
-    approval: str
-    is_trial: bool
-    is_interrupted: NotRequired[bool]
-    job_name: NotRequired[str]
-
-
-class EnvironmentHistoryDocument(TypedDict):
-    environment: str
-    current: DeploymentDocument | None
-    history: list[DeploymentDocument]
-
-
-class DeploymentsDocument(TypedDict):
-    repository: str
-    environments: list[EnvironmentHistoryDocument]
-    schema: Literal["coterie.deployments/1"]
-
-
-class PendingDeploymentDocument(TypedDict):
-    environment: str
-    current: DeploymentDocument | None
-    commits: NotRequired[list[CommitDocument]]
-    is_complete: NotRequired[bool]
-    is_rollback: NotRequired[bool]
-    compare_url: NotRequired[str]
-    overtaken_by: NotRequired[str | None]
-
-
-class PendingDeploymentsDocument(TypedDict):
-    run: str
-    environments: list[PendingDeploymentDocument]
-    schema: Literal["coterie.pending-deployments/1"]
-
-
-class SampleDocument(TypedDict):
-    run: str
-    queue_s: float
-    run_s: float
-
-
-class TrendDocument(TypedDict):
-    name: str
-    queue_s: float
-    run_s: float
-    earlier_queue_s: float | None
-    earlier_run_s: float | None
-    samples: list[SampleDocument]
-
-
-class WorkflowTimingsDocument(TypedDict):
-    total: TrendDocument
-    jobs: list[TrendDocument]
-
-
-class TimingsDocument(TypedDict):
-    repository: str
-    workflows: list[WorkflowTimingsDocument]
-    schema: Literal["coterie.timings/1"]
-
-
-class FailureDocument(TypedDict):
-    job: str
-    step: str
-    message: str
-    file: str
-    line: int | None
-    log_line: int | None
-    job_name: NotRequired[str]
-
-
-class BreakageDocument(TypedDict):
-    last_success: str
-    first_failure: str
-    commits: list[CommitDocument]
-    is_complete: bool
-    compare_url: str
-    next_success: NotRequired[str | None]
-
-
-class RunRowDocument(TypedDict):
-    run: str
-    workflow: str
-    status: Literal["queued", "running", "success", "failure", "cancelled"]
-    event: str
-    branch: str
-    tag: str
-    commit: str
-    title: str
-    submitter: str
-    submitted_at: str
-    ended_at: str | None
-    jobs: dict[str, int]
-    failure: FailureDocument | None
-    why: str | None
-    is_trial: NotRequired[bool]
-    is_debug: NotRequired[bool]
-    is_provisional: NotRequired[bool]
-    repository: NotRequired[str]
-    file: NotRequired[str]
-    actor: NotRequired[str]
-    head: NotRequired[str]
-    head_branch: NotRequired[str]
-    pull_request: NotRequired[int]
-    run_attempt: NotRequired[int]
-    is_automatic: NotRequired[bool]
-    awaits_approval: NotRequired[bool]
-    may_cancel: NotRequired[bool]
-    commit_url: NotRequired[str]
-    pull_request_url: NotRequired[str]
-    requested_by: NotRequired[str]
-    person: NotRequired[str]
-    inputs: NotRequired[dict[str, str] | None]
-    breakage: NotRequired[BreakageDocument | None]
-    obsolete_reason: NotRequired[str]
-    cancelled_by: NotRequired[str]
-    cancelled_at: NotRequired[str | None]
-    shown_jobs: NotRequired[dict[str, int] | None]
-    schema: Literal["coterie.run-row/1"]
-
-
-class RunRowsDocument(TypedDict):
-    rows: list[RunRowDocument]
-    next: str | None
-    workflows: list[str]
-    branches: list[str]
-    tags: list[str]
-    again_s: NotRequired[float | None]
-    repositories: NotRequired[list[str]]
-    schema: Literal["coterie.run-rows/1"]
-
-
-class TaskDocument(TypedDict):
-    task: str
-    name: str
-    status: Literal["queued", "running", "success", "failure", "cancelled"]
-    tags: list[str]
-    priority: float
-    submitter: str
-    submitted_at: str
-    ended_at: str | None
-    worker: str | None
-    worker_name: str | None
-    attempt: int
-    reason: str
-    key: NotRequired[str]
-    setback: NotRequired[str]
-    priority_now: NotRequired[float | None]
-    input: NotRequired[Any]
-    output: NotRequired[Any]
-    parent_run: NotRequired[str]
-    signer: NotRequired[str]
-    schema: Literal["coterie.task/1"]
-
-
-class TasksDocument(TypedDict):
-    tasks: list[TaskDocument]
-    schema: Literal["coterie.tasks/1"]
-
-
-class MigratedWorkflowDocument(TypedDict):
-    file: str
-    name: str
-    mode: Literal["run", "moved", "shadow", "off"]
-    on_forge: Literal["active", "disabled", "unknown"]
-    obstacles: list[str]
-
-
-class MissingSecretDocument(TypedDict):
-    name: str
-    environment: str
-
-
-class RequiredCheckDocument(TypedDict):
-    name: str
-    branch: str
-    workflows: list[str]
-    is_bound: bool
-
-
-class ComparisonDocument(TypedDict):
-    run: str
-    file: str
-    event: str
-    commit: str
-    result: str
-    seconds: float | None
-    skipped: int
-    forge_result: str
-    forge_seconds: float | None
-
-
-class MigrationDocument(TypedDict):
-    repository: str
-    workflows: list[MigratedWorkflowDocument]
-    secrets: list[MissingSecretDocument]
-    checks: list[RequiredCheckDocument]
-    comparisons: list[ComparisonDocument]
-    chosen: list[str]
-    changes: list[str]
-    notes: list[str]
-    schema: Literal["coterie.migration/1"]
-
-
-class AppKeyHoldersDocument(TypedDict):
-    members: list[str]
-    schema: Literal["coterie.github-app-holders/1"]
-
-
-class LimitDocument(TypedDict):
-    name: str
-    limit: int
-    remaining: int
-    resets_at: str | None
-
-
-class OwnerDocument(TypedDict):
-    owner: str
-    member: str
-    is_here: bool
-    repositories: int
-    looked_at: str | None
-    next_at: str | None
-    problem: str
-    limits: list[LimitDocument]
-
-
-class DueDocument(TypedDict):
-    workflow: str
-    cron: str
-    timezone: str
-    next_at: str | None
-
-
-class LookedAfterDocument(TypedDict):
-    repository: str
-    default_branch: str
-    looked_at: str | None
-    problem: str
-    schedules: list[DueDocument]
-
-
-class WebhookDocument(TypedDict):
-    address: str
-    taken: int
-    refused: int
-    last_at: str | None
-    problem: str
-
-
-class RunnerQueueDocument(TypedDict):
-    place: str
-    label: str
-    listener: str
-    is_here: NotRequired[bool]
-    silent_s: NotRequired[float | None]
-    jobs: NotRequired[int | None]
-    capacity: NotRequired[int | None]
-    waiting: NotRequired[int | None]
-    running: NotRequired[int | None]
-    problem: NotRequired[str]
-    is_unread: NotRequired[bool]
-
-
-class DiscoveryDocument(TypedDict):
-    interval_s: float
-    allow: list[str]
-    owners: list[OwnerDocument]
-    repositories: list[LookedAfterDocument]
-    webhook: WebhookDocument | None
-    unreported: NotRequired[dict[str, str]]
-    runner_queues: NotRequired[list[RunnerQueueDocument]]
-    schema: Literal["coterie.github/1"]
-
-
-class ScheduleDocument(TypedDict):
-    cron: str
-    timezone: str
-    next_at: str | None
-
-
-class RegistrationDocument(TypedDict):
-    name: str
-    events: list[str]
-    schedules: list[ScheduleDocument]
-    missed: Literal["skip", "latest", "all"]
-    overlap: Literal["allow", "skip", "cancel"]
-    registered_by: str
-    registered_at: str
-    last_run: str | None
-    last_status: str | None
-    last_at: str | None
-    last_conclusion: NotRequired[str | None]
-    schema: Literal["coterie.registration/1"]
-
-
-class RegistrationsDocument(TypedDict):
-    registrations: list[RegistrationDocument]
-    schema: Literal["coterie.registrations/1"]
-
-
-class OutcomeErrorDocument(TypedDict):
-    code: str
-    exit_code: int
-    hint: str
-
-
-class OutcomeDocument(TypedDict):
-    workflow: str
-    run: str | None
-    reason: str
-    error: NotRequired[OutcomeErrorDocument | None]
-
-
-class OutcomesDocument(TypedDict):
-    outcomes: list[OutcomeDocument]
-    schema: Literal["coterie.trigger/1"]
-
-
-class RepositoryDocument(TypedDict):
-    directory: str
-    repository: str
-    branches: list[str]
-    default_branch: str
-    refs: int
-    looked_at: str | None
-    problem: str
-    bound_names: NotRequired[list[str]]
-    id: NotRequired[str]
-    mode: NotRequired[str]
-    host_type: NotRequired[str]
-    url: NotRequired[str]
-    state: NotRequired[str]
-    polled_by: NotRequired[str]
-    pollers: NotRequired[list[str]]
-    problems: NotRequired[list[str]]
-    unserved_events: NotRequired[list[str]]
-    pull_requests: NotRequired[list[int]]
-    default_permissions: NotRequired[str]
-    reuses_results: NotRequired[bool]
-    is_public: NotRequired[bool]
-    warnings: NotRequired[list[str]]
-    runs_all_workflows: NotRequired[bool]
-    comment_commands: NotRequired[bool]
-    schema: Literal["coterie.repository/1"]
-
-
-class RepositoriesDocument(TypedDict):
-    repositories: list[RepositoryDocument]
-    schema: Literal["coterie.repositories/1"]
+class ClockDocument(TypedDict):
+    coterie: str
+    heads: list[str]
+    frontier: dict[str, list[Any]]
+    digest: str
+    events: int
+    pending: int
+    bytes: NotRequired[int]
+    forgotten_until: NotRequired[str | None]
+    held_up_by: NotRequired[str | None]
+    is_excerpt: NotRequired[bool]
+    schema: Literal["coterie.clock/1"]
 
 
 class ObstacleDocument(TypedDict):
@@ -726,15 +161,6 @@ class AttemptDocument(TypedDict):
     started_at: str
     ended_at: str | None
     superseded: bool
-
-
-class PauseDocument(TypedDict):
-    id: str
-    run: str
-    job: str
-    step: str
-    expires_at: str
-    command: str
 
 
 class PersonDocument(TypedDict):
@@ -888,78 +314,40 @@ class ArtifactsDocument(TypedDict):
     schema: Literal["coterie.artifacts/1"]
 
 
-class ClockDocument(TypedDict):
-    coterie: str
-    heads: list[str]
-    frontier: dict[str, list[Any]]
-    digest: str
-    events: int
-    pending: int
-    bytes: NotRequired[int]
-    forgotten_until: NotRequired[str | None]
-    held_up_by: NotRequired[str | None]
-    is_excerpt: NotRequired[bool]
-    schema: Literal["coterie.clock/1"]
-
-
-class IsolationDocument(TypedDict):
-    level: Literal["bwrap", "landlock", "host", "none"]
-    meaning: str
-    refused: dict[str, str]
-    problem: str
-    remedy: str
-
-
-class KeptDocument(TypedDict):
-    peer: str
-    name: str
+class CopiesDocument(TypedDict):
+    is_needed: bool
+    online: int
     size_bytes: int
+    sent_bytes: int
+    schema: Literal["coterie.copies/1"]
 
 
-class StatusDocument(TypedDict):
-    peer: str
-    name: str
-    coterie: str
-    coterie_name: str
-    version: str
-    pid: int
-    uptime_s: float
+class HealthDocument(TypedDict):
+    isolation: NotRequired[IsolationDocument | None]
+    status: NotRequired[Literal["ok"]]
+    schema: Literal["coterie.health/1"]
+
+
+class SourceDocument(TypedDict):
+    source: str
+    bytes: int
+    schema: Literal["coterie.source/1"]
+
+
+class KeptRunDocument(TypedDict):
+    run: str
+    kept: bool
+    schema: Literal["coterie.kept-run/1"]
+
+
+class InviteDocument(TypedDict):
+    token: str
     roles: list[str]
     labels: list[str]
-    slots: int
-    free: int
-    addresses: list[str]
-    members: int
-    connected: int
-    events: int
-    digest: str
-    runs: dict[str, int]
-    running: list[str]
-    data_dir: str
-    isolation: NotRequired[IsolationDocument | None]
-    approvals: NotRequired[list[str]]
-    kept_for: NotRequired[list[KeptDocument]]
-    kept_bytes_max: NotRequired[int]
-    found_bytes: NotRequired[int]
-    tasks: NotRequired[dict[str, int]]
-    workers: NotRequired[int]
-    duties: NotRequired[list[str]]
-    dashboard: NotRequired[str]
-    draining: NotRequired[bool]
-    paused: NotRequired[str]
-    twin: NotRequired[str]
-    outdated: NotRequired[list[str]]
-    unsafe_members: NotRequired[str]
-    old_runs: NotRequired[str]
-    is_excerpt: NotRequired[bool]
-    voters: NotRequired[list[str]]
-    missing_voters: NotRequired[list[str]]
-    lacks_history: NotRequired[bool]
-    unverified_removal: NotRequired[str]
-    pauses: NotRequired[list[PauseDocument]]
-    to_upgrade: NotRequired[list[str]]
-    accepts_packed_trees: NotRequired[bool]
-    schema: Literal["coterie.status/1"]
+    uses: int
+    expires_at: str
+    long_token: NotRequired[str]
+    schema: Literal["coterie.invite/1"]
 
 
 class VerifyDocument(TypedDict):
@@ -972,12 +360,9 @@ class VerifyDocument(TypedDict):
     schema: Literal["coterie.verify/1"]
 
 
-class CopiesDocument(TypedDict):
-    is_needed: bool
-    online: int
-    size_bytes: int
-    sent_bytes: int
-    schema: Literal["coterie.copies/1"]
+class StoppingDocument(TypedDict):
+    pid: int
+    schema: Literal["coterie.stopping/1"]
 
 
 class ValueDocument(TypedDict):
@@ -1015,6 +400,18 @@ class EnvironmentsDocument(TypedDict):
     schema: Literal["coterie.environments/1"]
 
 
+class CheckDocument(TypedDict):
+    name: str
+    level: Literal["ok", "warn", "fail"]
+    value: str
+    fix: NotRequired[str]
+
+
+class ChecksDocument(TypedDict):
+    checks: list[CheckDocument]
+    schema: Literal["coterie.checks/1"]
+
+
 class AskDocument(TypedDict):
     step: str
     form: dict[str, Any]
@@ -1044,6 +441,11 @@ class ExecutionDocument(TypedDict):
     schema: Literal["coterie.execution/1"]
 
 
+class ExecutionsDocument(TypedDict):
+    executions: list[ExecutionDocument]
+    schema: Literal["coterie.executions/1"]
+
+
 class ExecutionStepDocument(TypedDict):
     id: str
     position: int
@@ -1065,6 +467,13 @@ class ExecutionStepsDocument(TypedDict):
     schema: Literal["coterie.execution-steps/1"]
 
 
+class ResultDocument(TypedDict):
+    execution: str
+    step: str
+    result: Any
+    schema: Literal["coterie.step-result/1"]
+
+
 class ExplainedStepDocument(TypedDict):
     step: str
     state: Literal["pending", "ready", "running", "completed", "failed", "skipped", "cancelled"]
@@ -1081,12 +490,6 @@ class ExplanationDocument(TypedDict):
     schema: Literal["coterie.execution-explanation/1"]
 
 
-class CriticalStepDocument(TypedDict):
-    step: str
-    queue_wait_s: float
-    duration_s: float
-
-
 class StepMetricsDocument(TypedDict):
     step: str
     items: int
@@ -1095,6 +498,12 @@ class StepMetricsDocument(TypedDict):
     queue_wait_p50_s: float | None
     queue_wait_max_s: float | None
     retries: int
+
+
+class CriticalStepDocument(TypedDict):
+    step: str
+    queue_wait_s: float
+    duration_s: float
 
 
 class MetricsDocument(TypedDict):
@@ -1115,68 +524,614 @@ class MetricsDocument(TypedDict):
     schema: Literal["coterie.execution-metrics/1"]
 
 
-class CheckDocument(TypedDict):
+class RunLinkDocument(TypedDict):
+    run: str
+    url: str
+    schema: Literal["coterie.run-link/1"]
+
+
+class ScheduleDocument(TypedDict):
+    cron: str
+    timezone: str
+    next_at: str | None
+
+
+class RegistrationDocument(TypedDict):
     name: str
-    level: Literal["ok", "warn", "fail"]
-    value: str
-    fix: NotRequired[str]
+    events: list[str]
+    schedules: list[ScheduleDocument]
+    missed: Literal["skip", "latest", "all"]
+    overlap: Literal["allow", "skip", "cancel"]
+    registered_by: str
+    registered_at: str
+    last_run: str | None
+    last_status: str | None
+    last_at: str | None
+    last_conclusion: NotRequired[str | None]
+    schema: Literal["coterie.registration/1"]
 
 
-class ChecksDocument(TypedDict):
-    checks: list[CheckDocument]
-    schema: Literal["coterie.checks/1"]
+class RegistrationsDocument(TypedDict):
+    registrations: list[RegistrationDocument]
+    schema: Literal["coterie.registrations/1"]
 
 
-class TargetDocument(TypedDict):
-    target: str
+class OutcomeErrorDocument(TypedDict):
+    code: str
+    exit_code: int
+    hint: str
+
+
+class OutcomeDocument(TypedDict):
+    workflow: str
+    run: str | None
+    reason: str
+    error: NotRequired[OutcomeErrorDocument | None]
+
+
+class OutcomesDocument(TypedDict):
+    outcomes: list[OutcomeDocument]
+    schema: Literal["coterie.trigger/1"]
+
+
+class RepositoryDocument(TypedDict):
+    directory: str
+    repository: str
+    branches: list[str]
+    default_branch: str
+    refs: int
+    looked_at: str | None
+    problem: str
+    bound_names: NotRequired[list[str]]
+    id: NotRequired[str]
+    mode: NotRequired[str]
+    host_type: NotRequired[str]
+    url: NotRequired[str]
+    state: NotRequired[str]
+    polled_by: NotRequired[str]
+    pollers: NotRequired[list[str]]
+    problems: NotRequired[list[str]]
+    unserved_events: NotRequired[list[str]]
+    pull_requests: NotRequired[list[int]]
+    default_permissions: NotRequired[str]
+    reuses_results: NotRequired[bool]
+    is_public: NotRequired[bool]
+    warnings: NotRequired[list[str]]
+    runs_all_workflows: NotRequired[bool]
+    comment_commands: NotRequired[bool]
+    schema: Literal["coterie.repository/1"]
+
+
+class RepositoriesDocument(TypedDict):
+    repositories: list[RepositoryDocument]
+    schema: Literal["coterie.repositories/1"]
+
+
+class LimitDocument(TypedDict):
+    name: str
+    limit: int
+    remaining: int
+    resets_at: str | None
+
+
+class OwnerDocument(TypedDict):
+    owner: str
     member: str
     is_here: bool
-    told_at: str | None
+    repositories: int
+    looked_at: str | None
+    next_at: str | None
     problem: str
-    hint: str
+    limits: list[LimitDocument]
 
 
-class PingDocument(TypedDict):
-    about: str
-    target: str
-    pinged_at: str | None
+class DueDocument(TypedDict):
+    workflow: str
+    cron: str
+    timezone: str
+    next_at: str | None
+
+
+class LookedAfterDocument(TypedDict):
+    repository: str
+    default_branch: str
+    looked_at: str | None
     problem: str
-    hint: str
+    schedules: list[DueDocument]
 
 
-class NotificationsDocument(TypedDict):
-    targets: list[TargetDocument]
-    pings: NotRequired[list[PingDocument]]
-    schema: Literal["coterie.notifications/1"]
+class RunnerQueueDocument(TypedDict):
+    place: str
+    label: str
+    listener: str
+    is_here: NotRequired[bool]
+    silent_s: NotRequired[float | None]
+    jobs: NotRequired[int | None]
+    capacity: NotRequired[int | None]
+    waiting: NotRequired[int | None]
+    running: NotRequired[int | None]
+    problem: NotRequired[str]
+    is_unread: NotRequired[bool]
 
 
-class AnswerDocument(TypedDict):
-    target: str
-    answer: str
+class WebhookDocument(TypedDict):
+    address: str
+    taken: int
+    refused: int
+    last_at: str | None
     problem: str
-    hint: str
 
 
-class NotificationTestDocument(TypedDict):
-    answers: list[AnswerDocument]
-    schema: Literal["coterie.notification-test/1"]
+class DiscoveryDocument(TypedDict):
+    interval_s: float
+    allow: list[str]
+    owners: list[OwnerDocument]
+    repositories: list[LookedAfterDocument]
+    webhook: WebhookDocument | None
+    unreported: NotRequired[dict[str, str]]
+    runner_queues: NotRequired[list[RunnerQueueDocument]]
+    schema: Literal["coterie.github/1"]
 
 
-class SigningKeyDocument(TypedDict):
-    signer: str
-    online: bool
-    id: str
-    state: Literal["active", "next", "retired"]
+class AppKeyHoldersDocument(TypedDict):
+    members: list[str]
+    schema: Literal["coterie.github-app-holders/1"]
 
 
-class OidcDocument(TypedDict):
-    issuer: str
-    keys: list[SigningKeyDocument]
-    subjects: dict[str, str]
-    files: dict[str, str]
-    problem: str
-    warnings: NotRequired[list[str]]
-    schema: Literal["coterie.oidc/1"]
+class TryDocument(TypedDict):
+    at: str
+    method: str
+    peer: str | None
+    address: str | None
+    outcome: Literal["connected", "failed", "timeout", "outrun", "found nobody"]
+    reason: str
+    duration_s: float
+
+
+class TriesDocument(TypedDict):
+    tries: list[TryDocument]
+    schema: Literal["coterie.bootstrap/1"]
+
+
+class BlobDocument(TypedDict):
+    cid: str
+    size_bytes: int
+    schema: Literal["coterie.blob/1"]
+
+
+class OwnAddressDocument(TypedDict):
+    address: str
+    source: Literal["configured", "mapped", "observed", "listened", "relayed"]
+    detail: NotRequired[str]
+
+
+class PathReportDocument(TypedDict):
+    peer: str
+    route: Literal["direct", "relayed", "limited"]
+    relay: str | None
+    is_proxied: bool
+    rtt_s: float | None
+    received_bytes: int
+    sent_bytes: int
+
+
+class PublicIpReportDocument(TypedDict):
+    ipv4: str | None
+    ipv6: str | None
+    age_s: float | None
+    reason: str
+
+
+class MappingReportDocument(TypedDict):
+    gateway: str | None
+    protocol: Literal["PCP", "NAT-PMP", "UPnP"] | None
+    external: str | None
+    ends_in_s: float | None
+    reason: str
+
+
+class NatReportDocument(TypedDict):
+    reachable: Literal["unknown", "yes", "no"]
+    nat: Literal["unknown", "open", "cone", "symmetric"]
+    asked: int
+    observed: list[str]
+
+
+class DhtReportDocument(TypedDict):
+    mode: Literal["client"]
+    peers: int
+    provided_age_s: float | None
+    found: int
+
+
+class BootstrapReportDocument(TypedDict):
+    state: Literal["idle", "running", "waiting"]
+    last: str
+    last_age_s: float | None
+    next_in_s: float | None
+
+
+class DialReportDocument(TypedDict):
+    address: str
+    is_local: bool
+    error: NotRequired[str]
+    is_proxied: NotRequired[bool]
+
+
+class UnreachedReportDocument(TypedDict):
+    peer: str
+    dials: list[DialReportDocument]
+
+
+class ConnectionsReportDocument(TypedDict):
+    members: list[str]
+    strangers: int
+    other_keys: NotRequired[int]
+    paths: NotRequired[list[PathReportDocument]]
+    unreached: NotRequired[list[UnreachedReportDocument]]
+
+
+class RelayReportDocument(TypedDict):
+    relays: list[str]
+    peers: list[str]
+    serving: int | None
+    reason: NotRequired[str]
+
+
+class NetworkReportDocument(TypedDict):
+    addresses: list[OwnAddressDocument]
+    connections: ConnectionsReportDocument
+    public_ip: PublicIpReportDocument | None
+    mapping: MappingReportDocument | None
+    nat: NatReportDocument | None
+    relay: RelayReportDocument | None
+    dht: DhtReportDocument | None
+    bootstrap: BootstrapReportDocument | None
+
+
+class TroubleDocument(TypedDict):
+    what: str
+    fix: str
+
+
+class VerdictDocument(TypedDict):
+    reach: Literal["anywhere", "likely", "relayed", "nearby", "nobody"]
+    how: str
+    troubles: list[TroubleDocument]
+
+
+class NetworkDocument(TypedDict):
+    verdict: VerdictDocument
+    report: NetworkReportDocument
+    others: int
+    is_joining: NotRequired[bool]
+    schema: Literal["coterie.network/1"]
+
+
+class ServedJobDocument(TypedDict):
+    at: str
+    run: str
+    job: str
+    attempt: int
+    owners: list[str]
+    workflow: str
+    event: str
+    repository: str
+    ref: str
+    secrets: list[str]
+
+
+class ShellAccessDocument(TypedDict):
+    at: str
+    run: str
+    job: str
+    member: str
+    action: str
+
+
+class ServedJobsDocument(TypedDict):
+    kept_since: str
+    jobs: list[ServedJobDocument]
+    shells: NotRequired[list[ShellAccessDocument]]
+    schema: Literal["coterie.served-jobs/1"]
+
+
+class TaskDocument(TypedDict):
+    task: str
+    name: str
+    status: Literal["queued", "running", "success", "failure", "cancelled"]
+    tags: list[str]
+    priority: float
+    submitter: str
+    submitted_at: str
+    ended_at: str | None
+    worker: str | None
+    worker_name: str | None
+    attempt: int
+    reason: str
+    key: NotRequired[str]
+    setback: NotRequired[str]
+    priority_now: NotRequired[float | None]
+    input: NotRequired[Any]
+    output: NotRequired[Any]
+    parent_run: NotRequired[str]
+    signer: NotRequired[str]
+    schema: Literal["coterie.task/1"]
+
+
+class TasksDocument(TypedDict):
+    tasks: list[TaskDocument]
+    schema: Literal["coterie.tasks/1"]
+
+
+class NextTaskDocument(TypedDict):
+    task: NotRequired[TaskDocument | None]
+    schema: Literal["coterie.next-task/1"]
+
+
+class DiscoveredRunDocument(TypedDict):
+    allowed: bool
+    run: str | None
+    schema: Literal["coterie.discovered-run/1"]
+
+
+class CommitDocument(TypedDict):
+    sha: str
+    title: str
+    author: str
+    url: str
+
+
+class FailureDocument(TypedDict):
+    job: str
+    step: str
+    message: str
+    file: str
+    line: int | None
+    log_line: int | None
+    job_name: NotRequired[str]
+
+
+class BreakageDocument(TypedDict):
+    last_success: str
+    first_failure: str
+    commits: list[CommitDocument]
+    is_complete: bool
+    compare_url: str
+    next_success: NotRequired[str | None]
+
+
+class RunRowDocument(TypedDict):
+    run: str
+    workflow: str
+    status: Literal["queued", "running", "success", "failure", "cancelled"]
+    event: str
+    branch: str
+    tag: str
+    commit: str
+    title: str
+    submitter: str
+    submitted_at: str
+    ended_at: str | None
+    jobs: dict[str, int]
+    failure: FailureDocument | None
+    why: str | None
+    is_trial: NotRequired[bool]
+    is_debug: NotRequired[bool]
+    is_provisional: NotRequired[bool]
+    repository: NotRequired[str]
+    file: NotRequired[str]
+    actor: NotRequired[str]
+    head: NotRequired[str]
+    head_branch: NotRequired[str]
+    pull_request: NotRequired[int]
+    run_attempt: NotRequired[int]
+    is_automatic: NotRequired[bool]
+    awaits_approval: NotRequired[bool]
+    may_cancel: NotRequired[bool]
+    commit_url: NotRequired[str]
+    pull_request_url: NotRequired[str]
+    requested_by: NotRequired[str]
+    person: NotRequired[str]
+    inputs: NotRequired[dict[str, str] | None]
+    breakage: NotRequired[BreakageDocument | None]
+    obsolete_reason: NotRequired[str]
+    cancelled_by: NotRequired[str]
+    cancelled_at: NotRequired[str | None]
+    shown_jobs: NotRequired[dict[str, int] | None]
+    schema: Literal["coterie.run-row/1"]
+
+
+class RunRowsDocument(TypedDict):
+    rows: list[RunRowDocument]
+    next: str | None
+    workflows: list[str]
+    branches: list[str]
+    tags: list[str]
+    again_s: NotRequired[float | None]
+    repositories: NotRequired[list[str]]
+    schema: Literal["coterie.run-rows/1"]
+
+
+class PastOutcomeDocument(TypedDict):
+    run: str
+    commit: str
+    outcome: Literal["passed", "failed"]
+    ended_at: str
+
+
+class HistoryDocument(TypedDict):
+    job: str
+    suite: str
+    name: str
+    outcome: Literal["passed", "failed"]
+    is_flaky: bool
+    history: list[PastOutcomeDocument]
+
+
+class HistoriesDocument(TypedDict):
+    run: str
+    tests: list[HistoryDocument]
+    is_complete: bool
+    schema: Literal["coterie.test-histories/1"]
+
+
+class DeploymentDocument(TypedDict):
+    run: str
+    job: str
+    status: Literal["success", "failure", "cancelled", "skipped"]
+    ended_at: str
+    ref: str
+    commit: CommitDocument
+    url: str
+    requested_by: str
+    approval: str
+    is_trial: bool
+    is_interrupted: NotRequired[bool]
+    job_name: NotRequired[str]
+
+
+class PendingDeploymentDocument(TypedDict):
+    environment: str
+    current: DeploymentDocument | None
+    commits: NotRequired[list[CommitDocument]]
+    is_complete: NotRequired[bool]
+    is_rollback: NotRequired[bool]
+    compare_url: NotRequired[str]
+    overtaken_by: NotRequired[str | None]
+
+
+class PendingDeploymentsDocument(TypedDict):
+    run: str
+    environments: list[PendingDeploymentDocument]
+    schema: Literal["coterie.pending-deployments/1"]
+
+
+class EnvironmentHistoryDocument(TypedDict):
+    environment: str
+    current: DeploymentDocument | None
+    history: list[DeploymentDocument]
+
+
+class DeploymentsDocument(TypedDict):
+    repository: str
+    environments: list[EnvironmentHistoryDocument]
+    schema: Literal["coterie.deployments/1"]
+
+
+class SampleDocument(TypedDict):
+    run: str
+    queue_s: float
+    run_s: float
+
+
+class TrendDocument(TypedDict):
+    name: str
+    queue_s: float
+    run_s: float
+    earlier_queue_s: float | None
+    earlier_run_s: float | None
+    samples: list[SampleDocument]
+
+
+class WorkflowTimingsDocument(TypedDict):
+    total: TrendDocument
+    jobs: list[TrendDocument]
+
+
+class TimingsDocument(TypedDict):
+    repository: str
+    workflows: list[WorkflowTimingsDocument]
+    schema: Literal["coterie.timings/1"]
+
+
+class ReadableSecretDocument(TypedDict):
+    name: str
+    environment: str
+    of: list[str]
+    is_shared: NotRequired[bool]
+
+
+class RemovalDocument(TypedDict):
+    peer: str
+    name: str
+    secrets: list[ReadableSecretDocument]
+    unnamed: NotRequired[int]
+    unaware: NotRequired[list[str]]
+    was_signer: NotRequired[bool]
+    schema: Literal["coterie.removal/1"]
+
+
+class ReplacementDocument(TypedDict):
+    token: str
+    expires_at: str
+    removal: RemovalDocument
+    roles_to_set: NotRequired[list[str]]
+    schema: Literal["coterie.replacement/1"]
+
+
+class RolesDocument(TypedDict):
+    peer: str
+    name: str
+    roles: list[str]
+    invites: bool
+    unaware: NotRequired[list[str]]
+    was_signer: NotRequired[bool]
+    schema: Literal["coterie.roles/1"]
+
+
+class HeirDocument(TypedDict):
+    peer: str
+    name: str
+    schema: Literal["coterie.heir/1"]
+
+
+class VoterDocument(TypedDict):
+    peer: str
+    name: str
+    reachable: bool
+    restored: NotRequired[bool]
+
+
+class VotersDocument(TypedDict):
+    voters: list[VoterDocument]
+    has_quorum: bool
+    named: bool
+    forced_by: NotRequired[str | None]
+    pending: NotRequired[list[VoterDocument]]
+    outdated: NotRequired[list[str]]
+    schema: Literal["coterie.voters/1"]
+
+
+class HeldTaskDocument(TypedDict):
+    run: str
+    workflow: str
+    task: str
+
+
+class DrainDocument(TypedDict):
+    peer: str
+    name: str
+    draining: bool
+    running: list[HeldTaskDocument]
+    schema: Literal["coterie.drain/1"]
+
+
+class RecoveryDocument(TypedDict):
+    token: str
+    schema: Literal["coterie.recovery/1"]
+
+
+class LeavingDocument(TypedDict):
+    coterie_name: str
+    data_dir: str
+    was_signer: NotRequired[bool]
+    schema: Literal["coterie.leaving/1"]
+
+
+class WorkflowSizeDocument(TypedDict):
+    workflow: str
+    bytes: int
 
 
 class PartDocument(TypedDict):
@@ -1184,11 +1139,6 @@ class PartDocument(TypedDict):
     bytes: int
     bound: str
     files: NotRequired[int | None]
-
-
-class WorkflowSizeDocument(TypedDict):
-    workflow: str
-    bytes: int
 
 
 class DiskDocument(TypedDict):
@@ -1214,10 +1164,12 @@ class FreedDocument(TypedDict):
     schema: Literal["coterie.disk-freed/1"]
 
 
-class KeptRunDocument(TypedDict):
-    run: str
-    kept: bool
-    schema: Literal["coterie.kept-run/1"]
+class SettingsStatusDocument(TypedDict):
+    file: str
+    restart_needed: list[str]
+    error: str
+    warnings: list[str]
+    schema: Literal["coterie.settings-status/1"]
 
 
 RunOrExecutionDocument = RunDocument | ExecutionDocument

@@ -119,7 +119,7 @@ def test_map_children_are_listed_as_steps(client: Client) -> None:
     child = {"type": "process", "config": {"expression": "item"}}
     started = execute(client, make_step("m", type="map", config={"items": [5, 6, 7], "step": child}))
     wait_for_end(client, started["id"])
-    page = client.steps(started["id"], 1, 2)
+    page = client.get(f"/v1/executions/{started['id']}/steps", start=1, limit=2)
     assert ([step["id"] for step in page["steps"]], page["next"]) == (["m[0]", "m[1]"], 3)
     assert client.result(started["id"], "m[2]") == 7
     assert client.result(started["id"], "m") == [5, 6, 7]
@@ -169,7 +169,7 @@ def test_serves_explanations_metrics_and_timelines(client: Client) -> None:
     assert explained["b"]["history"][0]["at"].endswith("Z")
     assert [step["step"] for step in client.explain("flow", "a")["steps"]] == ["a"]
     assert client.execution_metrics("flow")["critical_path"][-1]["step"] == "b"
-    assert [bar["step"] for bar in client.timeline("flow")["bars"]] == ["a", "b"]
+    assert [bar["step"] for bar in client.get("/v1/executions/flow/timeline", format="json")["bars"]] == ["a", "b"]
     assert "failed" in client.timeline_text("flow", "text")
     assert client.timeline_text("flow", "svg").startswith("<svg")
 
@@ -177,8 +177,8 @@ def test_serves_explanations_metrics_and_timelines(client: Client) -> None:
 def test_serves_plans_and_validates_dependencies(client: Client) -> None:
     started = execute(client, make_step("a"), make_step("b", "a"))
     for name in ("flow", started["id"], "@last"):
-        assert client.execution_plan(name)["batches"] == [["a"], ["b"]]
-    assert client.execution_plan(RUN)["batches"] == [["build"]]
+        assert client.get(f"/v1/workflows/{name}/execution-plan")["batches"] == [["a"], ["b"]]
+    assert client.get(f"/v1/workflows/{RUN}/execution-plan")["batches"] == [["build"]]
     valid_result = client._call("POST", "/v1/workflows/flow/validate-dependencies")
     assert (valid_result["valid"], valid_result["batches"]) == (True, [["a"], ["b"]])
     cyclic = {"document": make_workflow_document(make_step("a", "b"), make_step("b", "a"))}
@@ -187,7 +187,7 @@ def test_serves_plans_and_validates_dependencies(client: Client) -> None:
     run_result = client.post(f"/v1/workflows/{RUN}/validate-dependencies", {})
     assert run_result["batches"] == [["build"]]
     with pytest.raises(RequestRejected) as raised:
-        client.execution_plan("nothing")
+        client.get("/v1/workflows/nothing/execution-plan")
     assert raised.value.problem["status"] == 404
 
 

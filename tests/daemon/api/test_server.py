@@ -151,8 +151,8 @@ def test_actions_reach_the_daemon(client: Client, fake_daemon: FakeDaemon) -> No
     assert fake_daemon.reruns == [(RUN, RerunRequest(job="build", secrets={"A": "b"}))]
     assert client.invite({"roles": ["work"], "uses": 3, "valid_s": 60.0})["token"] == "coterie-token"
     assert fake_daemon.invitations == [(("work",), (), 3, 60.0)]
-    assert client.verify()["problems"] == []
-    assert client.stop() == {"schema": "coterie.stopping/1", "pid": os.getpid()}
+    assert client.post("/v1/store/verify")["problems"] == []
+    assert client.post("/v1/stop") == {"schema": "coterie.stopping/1", "pid": os.getpid()}
     client.health()
     assert fake_daemon.stop_count == 1
 

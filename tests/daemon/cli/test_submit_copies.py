@@ -14,11 +14,11 @@ def test_large_tree_may_pause_once_its_transfer_has_begun(
 ) -> None:
     clock = SimpleNamespace(now=0.0)
 
-    def wait_for_copy(run: str) -> dict[str, object]:
+    def get(path: str) -> dict[str, object]:
         clock.now += 1.0
         is_needed = clock.now < 3 * copies.STALL_S_MAX
         return {"is_needed": is_needed, "online": 1, "size_bytes": 10**9, "sent_bytes": sent_bytes}
 
     monkeypatch.setattr(copies, "monotonic", lambda: clock.now)
-    copies.wait_for_copy(cast(Any, SimpleNamespace(wait_for_copy=wait_for_copy)), "run")
+    copies.wait_for_copy(cast(Any, SimpleNamespace(get=get)), "run")
     assert ("no other machine is fetching them" in capsys.readouterr().err) == gives_up

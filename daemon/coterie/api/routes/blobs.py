@@ -11,7 +11,7 @@ from pydantic import Field
 from coterie.api.routing import Routes
 from coterie.api.streams import StreamResponse
 from coterie.api.uploads import read_with_timeout
-from coterie.client.calls.client import SIZE_HEADER
+from coterie.client.calls.connection import SIZE_HEADER
 from coterie.cluster.shared_blobs import SharedBlobs
 
 BLOBS_PATH: Final = "/v1/blobs"

@@ -7,6 +7,7 @@ import click
 
 from coterie.cli.options import config_option, get_client
 from coterie.cli.render.output import print_message
+from coterie.formats.documents import SettingsStatusDocument
 from coterie.system.locations import ENVIRONMENT_PREFIX
 from coterie_protocols.errors import UserError
 
@@ -71,7 +72,7 @@ def _report_effect(path: Path, name: str) -> None:
     client = get_client(None)
     client.on_warning = lambda _: None  # the messages below are more specific
     try:
-        status = client.settings_status()
+        status: SettingsStatusDocument = client.get("/v1/settings/status")
     except DaemonNotRunning:
         return
     except UserError as error:

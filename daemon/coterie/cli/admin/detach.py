@@ -13,7 +13,7 @@ from coterie.cli.options import get_client
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
-from coterie.formats.documents import StatusDocument
+from coterie.formats.documents import StatusDocument, StoppingDocument
 from coterie_protocols.errors import TryLater, UserError
 
 POLL_INTERVAL_S: Final = 0.1
@@ -69,7 +69,7 @@ def restart_daemon(socket: Path | None) -> StatusDocument:
     client = get_client(socket)
     client.on_warning = lambda _: None  # the warning would ask for this restart
     try:
-        pid = client.restart()["pid"]
+        stopping: StoppingDocument = client.post("/v1/restart")
     except RequestRejected as error:
         if error.problem.get("status") != HTTP_NOT_FOUND:
             raise
@@ -77,7 +77,7 @@ def restart_daemon(socket: Path | None) -> StatusDocument:
             "the running daemon is from an earlier release, which cannot restart itself",
             "run `coterie down`, then `coterie up -d`; for a service, run `systemctl restart coterie`",
         ) from None
-    return _wait_for_status(client, pid, RESTART_TIMEOUT_S, is_restarting=True)
+    return _wait_for_status(client, stopping["pid"], RESTART_TIMEOUT_S, is_restarting=True)
 
 
 def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restarting: bool = False) -> StatusDocument:

@@ -24,6 +24,7 @@ from coterie_protocols.errors import UserError
 if TYPE_CHECKING:
     from coterie.settings.settings import Settings
 
+DISK_TIMEOUT_S = 600.0  # the daemon may scan a million files and delete some
 Document = TypeVar("Document", DiskDocument, FreedDocument)
 
 
@@ -55,7 +56,9 @@ def disk(
     if context.invoked_subcommand is not None:
         return
     client = get_client(socket)
-    result = _ask_daemon(client, Client.disk, data_dir, config)
+    result: DiskDocument | Settings = _ask_daemon(
+        client, lambda: client.get("/v1/disk", timeout_s=DISK_TIMEOUT_S), data_dir, config
+    )
     if isinstance(result, dict):
         document = result
     else:
@@ -71,7 +74,7 @@ def disk(
 
 
 def _ask_daemon(
-    client: Client, request: Callable[[Client], Document], data_dir: Path | None, config: Path | None
+    client: Client, request: Callable[[], Document], data_dir: Path | None, config: Path | None
 ) -> "Document | Settings":
     """Return the daemon's response or, if it is not running, its settings. Raise UserError if it has no data."""
     if data_dir is not None or config is not None:
@@ -81,7 +84,7 @@ def _ask_daemon(
             raise UserError(f"cannot find a daemon's data in {settings.data_dir}", hint)
         return settings
     try:
-        return request(client)
+        return request()
     except DaemonNotRunning as error:
         if client.is_job_socket:
             raise
@@ -139,7 +142,10 @@ def free(
     parent = click.get_current_context().parent
     if parent is not None:  # the options may also precede `free`
         data_dir, config = data_dir or parent.params["data_dir"], config or parent.params["config"]
-    result = _ask_daemon(get_client(socket), lambda client: client.free_disk(size or 0, dry_run), data_dir, config)
+    client, request = get_client(socket), {"bytes": size or 0, "try_only": dry_run}
+    result: FreedDocument | Settings = _ask_daemon(
+        client, lambda: client.post("/v1/disk/free", request, timeout_s=DISK_TIMEOUT_S), data_dir, config
+    )
     if isinstance(result, dict):
         document = result
     else:

@@ -26,7 +26,7 @@ from coterie.cli.admin.doctor_machine import (
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
 from coterie.features import load_entries
-from coterie.formats.documents import MemberDocument, StatusDocument
+from coterie.formats.documents import ChecksDocument, MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
 from coterie.settings.settings import Settings, load_settings
 from coterie.settings.settings_file import read_network_key
@@ -77,7 +77,8 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
 def _fetch_daemon_checks(client: Client) -> Iterator[Check]:
     """Yield the results of the daemon's own health checks. Older daemons do not provide these checks."""
     try:
-        yield from (Check(**fields) for fields in client.checks(recheck=True)["checks"])
+        document: ChecksDocument = client.get("/v1/checks", recheck=True)
+        yield from (Check(**fields) for fields in document["checks"])
     except RequestRejected as error:
         if error.problem.get("status") != HTTP_NOT_FOUND:
             raise

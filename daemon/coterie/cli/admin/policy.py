@@ -12,6 +12,7 @@ from coterie.cli.options import WorkflowPath, config_option, daemon_options, get
 from coterie.cli.render.formatting import map_peer_names, shorten_peer_id, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import quote_exactly, sanitize_document
+from coterie.formats.documents import ServedJobsDocument
 
 EXIT_DENIED: Final = 1
 
@@ -90,7 +91,7 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
     included. A second table lists the shells, commands and retries in paused jobs.
     """
     client = get_client(socket)
-    audit_log = client.served_jobs(since or "")
+    audit_log: ServedJobsDocument = client.get("/v1/policy/log", since=since or "")
     if as_json:
         print_json(audit_log)
         return

@@ -11,6 +11,7 @@ import click
 from coterie.actions.sandbox.processes.process_calls import open_pidfd
 from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
 from coterie.cli.render.output import print_json, print_message
+from coterie.formats.documents import StoppingDocument
 from coterie.system.disk import DISK_FULL_HINT
 from coterie.system.exception_groups import find_reportable_error
 from coterie_protocols.errors import TryLater, UserError
@@ -123,7 +124,7 @@ def down(socket: Path | None, as_json: bool) -> None:
     """
     client = get_client(socket)
     client.on_warning = lambda _: None  # changed settings no longer matter
-    document = client.stop()
+    document: StoppingDocument = client.post("/v1/stop")
     _wait_for_exit(document["pid"])
     if as_json:
         print_json(document)

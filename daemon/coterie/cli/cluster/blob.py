@@ -17,6 +17,7 @@ from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message
 from coterie.client.calls.client import StreamEnded
+from coterie.formats.documents import BlobDocument
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
 
@@ -82,7 +83,7 @@ def put(socket: Path | None, as_json: bool, file: Path) -> None:
 @click.argument("cid")
 def remove(socket: Path | None, as_json: bool, cid: str) -> None:
     """Remove a file that was stored with `put`. Other machines may still have a copy."""
-    document = get_client(socket).remove_blob(cid)
+    document: BlobDocument = get_client(socket).post("/v1/blobs/remove", {"cid": cid})
     if as_json:
         print_json(document)
     else:

@@ -9,9 +9,10 @@ from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, map_peer_names, shorten_digest
 from coterie.cli.render.output import colorize, print_fields, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import flatten_line
-from coterie.formats.documents import ClockDocument
+from coterie.formats.documents import ClockDocument, VerifyDocument
 from coterie.formats.humanize import format_binary_size
 
+VERIFY_TIMEOUT_S = 1800.0  # verifies every stored event
 EXIT_DAMAGED = 1
 
 
@@ -66,7 +67,7 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
 
     A damaged blob is deleted, and fetched again if another member has it. Exits with 1 if a problem is found.
     """
-    document = get_client(socket).verify()
+    document: VerifyDocument = get_client(socket).post("/v1/store/verify", timeout_s=VERIFY_TIMEOUT_S)
     problems: list[str] = document["problems"]
     if as_json:
         print_json(document)

@@ -33,7 +33,7 @@ def drain(socket: Path | None, as_json: bool, no_wait: bool, keep: bool, end: bo
     if end and (keep or no_wait):
         raise UserError("--end cannot be combined with --keep or --no-wait", "coterie peer drain --end")
     client = get_client(socket)
-    document = client.drain(name, on=not end, keep=keep)
+    document: DrainDocument = client.post("/v1/members/drain", {"member": name, "on": not end, "keep": keep})
     if not as_json:
         print_message(f"{document['name']} is {'accepting work again' if end else 'draining'}")
     if not end and not no_wait:
@@ -52,7 +52,7 @@ def _wait_until_idle(client: "Client", document: "DrainDocument", as_json: bool)
             _print_running_tasks(document)
             last_printed = document["running"]
         time.sleep(POLL_INTERVAL_S)
-        document = client.get_drain_status(document["peer"])
+        document = client.get("/v1/members/drain", member=document["peer"])
         if not document["draining"]:
             raise UserError(f"{document['name']} is no longer draining: the drain was ended or its daemon restarted")
     return document

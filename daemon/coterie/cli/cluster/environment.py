@@ -34,7 +34,8 @@ from coterie.cli.render.formatting import map_peer_names, shorten_peer_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client
-from coterie.formats.documents import EnvironmentDocument
+from coterie.client.calls.connection import quote_segment
+from coterie.formats.documents import EnvironmentDocument, EnvironmentsDocument
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
 
@@ -107,7 +108,8 @@ def set_(
         **({} if protected is None else {"protected": protected}),  # older daemons reject these keys
         **({"prevent_self_review": True} if prevent_self_review else {}),
     }
-    document = client.set_environment(name, rules if shared is None else {**rules, "shared": shared})
+    body = rules if shared is None else {**rules, "shared": shared}
+    document: EnvironmentDocument = client.put(f"/v1/environments/{quote_segment(name)}", body)
     _report_rules(client, document, as_json)
 
 
@@ -118,7 +120,9 @@ def set_(
 def share(socket: Path | None, as_json: bool, repository: str | None, name: str) -> None:
     """Share the local rules of the environment NAME, so that they apply to all runs in the coterie."""
     client = get_client(socket)
-    _report_rules(client, client.share_environment(name, parse_repository_option(repository)), as_json)
+    path = f"/v1/environments/{quote_segment(name)}/share"
+    document: EnvironmentDocument = client.post(path, repository=parse_repository_option(repository))
+    _report_rules(client, document, as_json)
 
 
 def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) -> None:
@@ -205,7 +209,8 @@ def remove(socket: Path | None, as_json: bool, repository: str | None, shared: b
     """Remove the rules of the environment NAME, so that any branch can use it. Its secrets are kept."""
     client = get_client(socket)
     previous = client.environments()["environments"]
-    document = client.remove_environment(name, parse_repository_option(repository), shared)
+    path = f"/v1/environments/{quote_segment(name)}"
+    document: EnvironmentsDocument = client.delete(path, repository=parse_repository_option(repository), shared=shared)
     if as_json:
         print_json(document)
         return

@@ -15,8 +15,15 @@ from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import RemovalDocument, RolesDocument
+    from coterie.formats.documents import (
+        HeirDocument,
+        LeavingDocument,
+        RemovalDocument,
+        ReplacementDocument,
+        RolesDocument,
+    )
 
+REMOVAL_TIMEOUT_S = 120.0  # the daemon scans old runs for secrets
 ROLES = ("admin", "submit", "work", "observe")
 yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
 _reason_option = click.option("--reason", default="", help="Reason, which is sent with the removal notice.")
@@ -42,7 +49,8 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
     """
     client = get_client(socket)
     confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
-    document = client.remove_member(name, since, reason)
+    request = {"member": name, "since": since, "reason": reason}
+    document: RemovalDocument = client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S)
     if as_json:
         print_json(document)
         return
@@ -60,7 +68,9 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     """
     client = get_client(socket)
     confirm(f"Remove {name} and invite a replacement?", yes)
-    document = client.replace_member(name, since, reason)
+    document: ReplacementDocument = client.post(
+        "/v1/members/replace", {"member": name, "since": since, "reason": reason}
+    )
     if as_json:
         print_json(document)
         return
@@ -116,7 +126,7 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
 
     The new roles apply to everything it does from now on. With `vouch`, it can act on behalf of people, as admins can.
     """
-    document = get_client(socket).set_roles(name, roles)
+    document: RolesDocument = get_client(socket).post("/v1/members/roles", {"member": name, "roles": roles})
     if as_json:
         print_json(document)
         return
@@ -136,7 +146,7 @@ def heir(socket: Path | None, as_json: bool, name: str) -> None:
     If admins remove each other, the higher-ranking one stays. To hand over a coterie that you created, name a successor
     and then run `coterie leave`.
     """
-    document = get_client(socket).set_successor(name)
+    document: HeirDocument = get_client(socket).post("/v1/members/heir", {"member": name})
     if as_json:
         print_json(document)
     else:
@@ -154,7 +164,7 @@ def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
     """
     client = get_client(socket)
     confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
-    document = client.leave(reason)
+    document: LeavingDocument = client.post("/v1/members/leave", {"reason": reason})
     if as_json:
         print_json(document)
         return

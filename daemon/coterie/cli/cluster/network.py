@@ -20,6 +20,7 @@ from coterie.formats.documents import (
     OwnAddressDocument,
     PathReportDocument,
     PublicIpReportDocument,
+    TriesDocument,
     TryDocument,
 )
 from coterie.formats.humanize import format_binary_size
@@ -207,7 +208,7 @@ def run(socket: Path | None, as_json: bool) -> int:
 @daemon_options
 def history(socket: Path | None, as_json: bool) -> None:
     """Show past discovery attempts, oldest first, including those before the last restart."""
-    document = get_client(socket).bootstrap_history()
+    document: TriesDocument = get_client(socket).get("/v1/bootstrap")
     if as_json:
         print_json(document)
     elif document["tries"]:

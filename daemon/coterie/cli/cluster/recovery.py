@@ -16,7 +16,7 @@ from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.humanize import format_names
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import MemberDocument, StatusDocument
+    from coterie.formats.documents import MemberDocument, RecoveryDocument, StatusDocument
 
 ONLINE_STATES: Final = ("self", "alive")
 ADDRESSES_MAX: Final = 4
@@ -43,7 +43,7 @@ def new(socket: Path | None, as_json: bool) -> None:
     A machine that joins with it becomes an admin that ranks just above this one. A key created on the highest-ranking
     admin can therefore remove all other admins. Store it offline, for example on paper.
     """
-    document = get_client(socket).make_recovery_key()
+    document: RecoveryDocument = get_client(socket).post("/v1/members/recovery")
     if as_json:
         print_json(document)
         return

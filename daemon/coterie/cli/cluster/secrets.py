@@ -32,7 +32,8 @@ from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.cli.workflow.secret_options import SecretsAndVariables, prompt_secret, warn_unset_secrets
 from coterie.client.calls.client import Client, ValueKind
-from coterie.formats.documents import EnvironmentDocument, ValueDocument
+from coterie.client.calls.connection import quote_segment
+from coterie.formats.documents import EnvironmentDocument, ValueDocument, ValuesDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secrets.secret_validation import (
@@ -233,7 +234,12 @@ def _remove_value(
 ) -> None:
     client = get_client(socket)
     previous = client.list_values(kind)["values"]
-    document = client.remove_value(kind, name, environment, parse_repository_option(repository), shared)
+    document: ValuesDocument = client.delete(
+        f"/v1/{kind}s/{quote_segment(name)}",
+        environment=environment,
+        repository=parse_repository_option(repository),
+        shared=shared,
+    )
     if as_json:
         print_json(document)
         return

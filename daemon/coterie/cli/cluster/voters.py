@@ -69,7 +69,8 @@ def _change_voters(socket: Path | None, names: Sequence[str], *, as_json: bool, 
     client = get_client(socket)
     if force:
         confirm(_FORCE_QUESTION, yes)
-    _print_voters(client.set_voters(names, force), as_json)
+    document: VotersDocument = client.post("/v1/members/voters", {"voters": names, "force": force})
+    _print_voters(document, as_json)
 
 
 def _print_voters(document: "VotersDocument", as_json: bool) -> None:

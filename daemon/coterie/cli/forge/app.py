@@ -15,6 +15,7 @@ from coterie_protocols.errors import TryLater, UserError
 if TYPE_CHECKING:
     from coterie.forge.credentials.app_manifest import CreatedApp
     from coterie.forge.hosts import Host
+    from coterie.formats.documents import AppKeyHoldersDocument
 
 KEY_FILE: Final = "github-app.pem"
 SECRET_FILE: Final = "oauth-secret"
@@ -63,7 +64,8 @@ def app(
     if organization or runners or sign_in or port or None not in (give, withdraw):
         raise click.UsageError("pass --give or --withdraw alone")
     member = give or withdraw or ""
-    document = get_client(socket).give_app_key(member, withdraw=give is None)
+    request = {"member": member, "withdraw": give is None}
+    document: AppKeyHoldersDocument = get_client(socket).post("/v1/github/app-key", request)
     if as_json:
         print_json(document)
     elif give is None:

@@ -11,8 +11,8 @@ from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table, print_text
 from coterie.cli.runs.recorded_names import refresh_recorded_names
-from coterie.client.calls.client import Client
-from coterie.formats.documents import RepositoryDocument
+from coterie.client.calls.client import GIT_TIMEOUT_S, Client
+from coterie.formats.documents import RepositoriesDocument, RepositoryDocument
 
 _BRANCHES_BY_MODE: Final = {"discovered": "allowed", "registered": "none"}
 
@@ -84,7 +84,7 @@ def add(
         **({} if reuse_results is None else {"reuse_results": reuse_results}),
     }
     client = get_client(socket)
-    document = client.add_repository(request)
+    document: RepositoryDocument = client.post("/v1/repositories/add", request, timeout_s=GIT_TIMEOUT_S)
     refresh_recorded_names(client)
     if as_json:
         print_json(document)
@@ -135,7 +135,8 @@ def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
     """
     target = resolve_location(name) if name.startswith((".", "~")) else name
     client = get_client(socket)
-    document = client.remove_repository(target, local=local)
+    request = {"repository": target, "local": local}
+    document: RepositoriesDocument = client.post("/v1/repositories/delete", request, timeout_s=GIT_TIMEOUT_S)
     refresh_recorded_names(client)
     if as_json:
         print_json(document)
@@ -165,7 +166,7 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
     """
     request = {"directory": str(directory.absolute()), "branches": branches, "name": name}
     client = get_client(socket)
-    document = client.watch_repository(request)
+    document: RepositoryDocument = client.post("/v1/repositories", request, timeout_s=GIT_TIMEOUT_S)
     refresh_recorded_names(client)
     if as_json:
         print_json(document)
@@ -213,7 +214,7 @@ def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> N
 def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
     """Stop watching the repository in DIRECTORY and unregister its workflows."""
     client = get_client(socket)
-    document = client.unwatch_repository(str(directory.absolute()))
+    document: RepositoriesDocument = client.post("/v1/repositories/remove", {"directory": str(directory.absolute())})
     refresh_recorded_names(client)
     if as_json:
         print_json(document)

@@ -10,7 +10,13 @@ from coterie.cli.render.formatting import format_age, map_peer_names, shorten_pe
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import sanitize_document
 from coterie.cli.workflow.registrations import format_time_until
-from coterie.formats.documents import DueDocument, LookedAfterDocument, OwnerDocument, RunnerQueueDocument
+from coterie.formats.documents import (
+    DiscoveryDocument,
+    DueDocument,
+    LookedAfterDocument,
+    OwnerDocument,
+    RunnerQueueDocument,
+)
 
 
 @click.command("status", epilog="Example:  coterie github status --json | jq '.owners[].problem'")
@@ -21,7 +27,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     One member polls on behalf of the coterie. The next poll time and any errors are shown only on that member.
     """
     client = get_client(socket)
-    document = client.github()
+    document: DiscoveryDocument = client.get("/v1/github")
     if as_json:
         print_json(document)
         return

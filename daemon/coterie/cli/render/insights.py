@@ -6,6 +6,7 @@ from typing import Final, TypeVar
 from coterie.cli.render.formatting import format_age, format_count, format_duration, map_job_names, shorten_run_id
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client, RequestRejected
+from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import (
     CommitDocument,
     DeploymentDocument,
@@ -13,6 +14,7 @@ from coterie.formats.documents import (
     HistoryDocument,
     JobStepsDocument,
     PendingDeploymentDocument,
+    PendingDeploymentsDocument,
     RunDocument,
     TimingsDocument,
     TrendDocument,
@@ -33,8 +35,12 @@ def fetch_test_histories(client: Client, run: RunDocument, jobs: Sequence[JobSte
 
 def fetch_pending_deployments(client: Client, run: RunDocument) -> list[PendingDeploymentDocument]:
     """Return what the approvals that a run is waiting for would deploy."""
-    is_waiting = any(job.get("approvers") for job in run["jobs"])
-    return _fetch_if_supported(lambda: client.pending_deployments(run["run"])["environments"]) if is_waiting else []
+
+    def fetch() -> list[PendingDeploymentDocument]:
+        document: PendingDeploymentsDocument = client.get(f"/v1/runs/{quote_segment(run['run'])}/pending-deployments")
+        return document["environments"]
+
+    return _fetch_if_supported(fetch) if any(job.get("approvers") for job in run["jobs"]) else []
 
 
 def _fetch_if_supported(fetch: Callable[[], list[Item]]) -> list[Item]:

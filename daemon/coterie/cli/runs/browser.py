@@ -16,7 +16,8 @@ from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
-    from coterie.formats.documents import DashboardDocument, RunOrExecutionDocument
+    from coterie.features.dashboard.documents import DashboardDocument, EnteredDocument
+    from coterie.formats.documents import RunOrExecutionDocument
 
 
 def open_run_page(client: "Client", document: "RunOrExecutionDocument", job: str | None, as_json: bool) -> None:
@@ -46,7 +47,7 @@ def open_page(client: "Client", path: str, as_json: bool, no_browser: bool = Fal
 
         try:
             with create_redirect_file(url) as file:
-                if not webbrowser.open(file.as_uri()) or not client.wait_for_dashboard_login(sign_in["url"]):
+                if not webbrowser.open(file.as_uri()) or not _wait_for_sign_in(client, sign_in["url"]):
                     print_message("could not open a browser; open the URL manually")
         except OSError as error:
             print_message(
@@ -54,18 +55,24 @@ def open_page(client: "Client", path: str, as_json: bool, no_browser: bool = Fal
             )
 
 
+def _wait_for_sign_in(client: "Client", url: str) -> bool:
+    document: EnteredDocument = client.post("/v1/dashboard/entered", {"url": url})
+    return document["entered"]
+
+
 def request_sign_in_url(client: "Client") -> "DashboardDocument":
     """Request a sign-in URL. Raise UserError if the daemon is too old to have a dashboard."""
     from coterie.client.calls.client import RequestRejected
 
     try:
-        return client.open_dashboard()
+        document: DashboardDocument = client.post("/v1/dashboard")
     except RequestRejected as error:
         if error.problem.get("status") != HTTP_NOT_FOUND:
             raise
         raise UserError(
             "the running daemon is too old to have a dashboard", "restart it: coterie stop, then coterie start"
         ) from None
+    return document
 
 
 def has_display() -> bool:

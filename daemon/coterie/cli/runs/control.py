@@ -11,7 +11,8 @@ from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.cli.runs.targets import find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
-from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
+from coterie.client.calls.connection import quote_segment
+from coterie.formats.documents import ExecutionDocument, KeptRunDocument, RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import NotFound, UserError
 
 ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
@@ -71,7 +72,7 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
             "only runs of GitHub Actions workflows can be pinned",
             "the retention of executions is set by engine_keep_days",
         )
-    document = client.pin_run(target["run"], not undo)
+    document: KeptRunDocument = client.post(f"/v1/workflows/{quote_segment(target['run'])}/keep", {"keep": not undo})
     if as_json:
         print_json(document)
     else:
@@ -113,7 +114,9 @@ def approve(
             print_message(line)
     for warning in () if reject or as_json else target.get("warnings", ()):
         print_message(f"warning: {warning}")
-    *_, document = (client.approve(target["run"], name, reject, comment) for name in dict.fromkeys(job or [None]))
+    for name in dict.fromkeys(job or [None]):
+        request = {"job": name, "reject": reject, "comment": comment}
+        document: RunDocument = client.post(f"/v1/workflows/{quote_segment(target['run'])}/approval", request)
     if as_json:
         print_json(document)
         return

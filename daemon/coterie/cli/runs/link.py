@@ -8,6 +8,8 @@ from coterie.cli.options import daemon_options, get_client, single_option
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.runs.targets import find_target, is_execution
+from coterie.client.calls.connection import quote_segment
+from coterie.formats.documents import RunLinkDocument
 from coterie_protocols.errors import UserError
 
 
@@ -32,14 +34,17 @@ def link(
         raise click.UsageError("--branch needs --badge")
     client = get_client(socket)
     if badge is not None:
-        document, message = client.issue_badge_link(badge, branch), ""
+        document: RunLinkDocument = client.get("/v1/run-links/badge", repository=badge, branch=branch)
+        message = ""
     elif run is None:
-        document, message = client.revoke_run_links(), "revoked all run links"
+        document = client.delete("/v1/run-links")
+        message = "revoked all run links"
     else:
         target = find_target(client, run)
         if is_execution(target):
             raise UserError("only runs of GitHub Actions workflows have links", "see: coterie dashboard")
-        document = client.revoke_run_links(target["run"]) if revoke else client.issue_run_link(target["run"])
+        path = f"/v1/run-links/{quote_segment(target['run'])}"
+        document = client.delete(path) if revoke else client.put(path)
         message = f"revoked the links to {shorten_run_id(target['run'])}"
     if as_json:
         print_json(document)

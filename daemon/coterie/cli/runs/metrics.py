@@ -17,6 +17,7 @@ from coterie.cli.render.output import (
     print_text,
 )
 from coterie.cli.runs.targets import find_execution
+from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import MetricsDocument, StepMetricsDocument
 from coterie_protocols.errors import UserError
 
@@ -35,7 +36,7 @@ def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Pa
     client = get_client(socket)
     execution = find_execution(client, run, "timeline")["id"]
     if as_json:
-        print_json(client.timeline(execution))
+        print_json(client.get(f"/v1/executions/{quote_segment(execution)}/timeline", format="json", start=0))
         return
     columns = min(max(shutil.get_terminal_size().columns, COLUMNS_MIN), COLUMNS_MAX)
     text = client.timeline_text(execution, "svg" if svg else "text", columns)

@@ -6,7 +6,8 @@ from typing import Final
 
 from coterie.cli.render.output import colorize, print_message
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import RequestRejected
+from coterie.client.calls.connection import RequestRejected, quote_segment
+from coterie.formats.documents import CopiesDocument
 
 STALL_S_MAX: Final = 10.0
 SCAN_BYTES_PER_S_MIN: Final = 10e6
@@ -20,7 +21,7 @@ def wait_for_copy(client: Client, run: str) -> None:
     sent_bytes, progress_at, report_at = 0, monotonic(), 0.0
     while True:
         try:
-            copies = client.wait_for_copy(run)
+            copies: CopiesDocument = client.get(f"/v1/workflows/{quote_segment(run)}/copies")  # waits up to a second
         except RequestRejected as error:
             if error.code != "bad-request":
                 raise

@@ -13,7 +13,7 @@ from coterie.cli.render.output import format_status, print_json, print_message, 
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import RegistrationDocument
+    from coterie.formats.documents import RegistrationDocument, RegistrationsDocument
 
 COMMIT_CHARS = 10
 
@@ -60,7 +60,7 @@ def unregister(socket: Path | None, as_json: bool, name: str) -> None:
 
     Runs that have already started continue.
     """
-    document = get_client(socket).unregister(name)
+    document: RegistrationsDocument = get_client(socket).post("/v1/registrations/remove", {"name": name})
     if as_json:
         print_json(document)
     else:

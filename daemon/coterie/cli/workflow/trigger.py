@@ -11,8 +11,8 @@ from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_text
 from coterie.cli.workflow.secret_options import build_payload
 from coterie.cli.workflow.typed_values import parse_pairs
-from coterie.client.calls.client import Client
-from coterie.formats.documents import OutcomeDocument, OutcomeErrorDocument
+from coterie.client.calls.client import GIT_TIMEOUT_S, Client
+from coterie.formats.documents import OutcomeDocument, OutcomeErrorDocument, OutcomesDocument
 from coterie_protocols.errors import UserError, format_truncated_list
 
 
@@ -58,7 +58,7 @@ def trigger(
         request = {"event": event, "payload": event_payload, "inputs": parse_pairs(inputs, "--input ")}
         if workflow:
             request["workflow"] = workflow
-        document = client.trigger(request)
+        document: OutcomesDocument = client.post("/v1/triggers", request, timeout_s=GIT_TIMEOUT_S)
     else:
         document = {
             "schema": "coterie.trigger/1",

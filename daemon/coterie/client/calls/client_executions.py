@@ -6,13 +6,15 @@
 from collections.abc import Generator, Mapping
 from typing import Any
 
-from coterie.client.calls.connection import Connection, Document, quote_segment
+from coterie.client.calls.connection import Connection, quote_segment
 from coterie.formats.documents import (
     ExecutionDocument,
+    ExecutionsDocument,
     ExecutionStepDocument,
     ExecutionStepsDocument,
     ExplanationDocument,
     MetricsDocument,
+    ResultDocument,
 )
 
 STEPS_PAGE = 1000
@@ -29,26 +31,24 @@ class ExecutionCalls(Connection):
 
     def executions(self, limit: int, workflow: str | None = None) -> list[ExecutionDocument]:
         """Return up to `limit` executions, newest first."""
-        return self.get("/v1/executions", limit=limit, workflow=workflow)["executions"]
+        document: ExecutionsDocument = self.get("/v1/executions", limit=limit, workflow=workflow)
+        return document["executions"]
 
     def execution(self, name: str) -> ExecutionDocument:
         return self.get(_build_path(name))
-
-    def steps(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> ExecutionStepsDocument:
-        """Return a page of `steps` from position `start`. `next` is the start of the next page, or None."""
-        return self.get(f"{_build_path(name)}/steps", start=start, limit=limit)
 
     def all_steps(self, name: str) -> Generator[ExecutionStepDocument]:
         """Yield every step, fetching one page at a time."""
         start: int | None = 0
         while start is not None:
-            page = self.steps(name, start)
+            page: ExecutionStepsDocument = self.get(f"{_build_path(name)}/steps", start=start, limit=STEPS_PAGE)
             yield from page["steps"]
             start = page["next"]
 
     def result(self, name: str, step: str) -> Any:
         """Return the result of a step. Raise RequestRejected (not-found) if it has not completed."""
-        return self.get(f"{_build_path(name)}/steps/{quote_segment(step)}/result")["result"]
+        document: ResultDocument = self.get(f"{_build_path(name)}/steps/{quote_segment(step)}/result")
+        return document["result"]
 
     def step_log(self, name: str, step: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """Stream a step's log. With `follow`, continue until the step ends, reconnecting after idle timeouts."""
@@ -61,10 +61,6 @@ class ExecutionCalls(Connection):
     def explain(self, name: str, step: str | None = None) -> ExplanationDocument:
         """Explain the states of steps. Each entry of `steps` has step, state, attempt, why and history."""
         return self.get(f"{_build_path(name)}/explain", step=step)
-
-    def timeline(self, name: str, start: int = 0) -> Document:
-        """Return a page of the times at which each step attempt became ready, started and finished."""
-        return self.get(f"{_build_path(name)}/timeline", format="json", start=start)
 
     def timeline_text(self, name: str, format: str, columns: int | None = None) -> str:
         """Render the timeline as `text` (at most `columns` wide) or `svg`."""
@@ -89,15 +85,6 @@ class ExecutionCalls(Connection):
         Return the updated execution or, for rerun, the new one.
         """
         return self.post(f"{_build_path(name)}/{verb}", body or {}, timeout_s=END_TIMEOUT_S)
-
-    def execution_plan(self, workflow: str) -> Document:
-        """Return the plan of a workflow's latest execution (coterie.execution-plan/1)."""
-        return self.get(f"/v1/workflows/{quote_segment(workflow)}/execution-plan")
-
-    def validate_dependencies(self, workflow: str, document: Mapping[str, object] | None = None) -> Document:
-        """Validate `document` or, if it is None, the workflow with that ID (coterie.validation/1)."""
-        body = {} if document is None else {"document": document}
-        return self.post(f"/v1/workflows/{quote_segment(workflow)}/validate-dependencies", body)
 
 
 def _build_path(name: str) -> str:

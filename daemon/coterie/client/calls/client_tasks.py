@@ -6,8 +6,8 @@
 from collections.abc import Mapping
 from typing import Final
 
-from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, Document, add_query, quote_segment
-from coterie.formats.documents import TaskDocument, TasksDocument
+from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, add_query, quote_segment
+from coterie.formats.documents import DiscoveredRunDocument, NextTaskDocument, TaskDocument, TasksDocument
 from coterie_protocols.errors import NotFound
 
 LONG_POLL_S: Final = 20.0
@@ -21,7 +21,7 @@ class TaskCalls(Connection):
         """Submit a task. `request` has the fields of `TaskRequest` in coterie.cluster.tasks.views."""
         return self.post("/v1/tasks", request)
 
-    def start_discovered_run(self, request: Mapping[str, object]) -> Document:
+    def start_discovered_run(self, request: Mapping[str, object]) -> DiscoveredRunDocument:
         """Run a discovered workflow. `request` has the fields of `DiscoveredRunRequest`."""
         return self.post("/v1/discovered-runs", request)
 
@@ -35,7 +35,8 @@ class TaskCalls(Connection):
 
     def next_task(self, request: Mapping[str, object], wait_s: float = 0.0) -> TaskDocument | None:
         """Claim the next task, or return None after `wait_s`. `request` has the fields of `NextRequest`."""
-        response = self.post("/v1/tasks/next", {**request, "wait_s": wait_s}, timeout_s=wait_s + REQUEST_TIMEOUT_S)
+        body = {**request, "wait_s": wait_s}
+        response: NextTaskDocument = self.post("/v1/tasks/next", body, timeout_s=wait_s + REQUEST_TIMEOUT_S)
         return response["task"]
 
     def heartbeat_task(self, name: str, attempt: int | None = None) -> TaskDocument:

@@ -24,7 +24,7 @@ from coterie.system.locations import (
 from coterie_protocols.errors import TryLater, UserError
 
 Document = dict[str, Any]
-"""A JSON object of any shape. The responses that clients read have types in `coterie.formats.documents`."""
+"""A JSON object of any shape. The responses that clients read have types in the `documents` modules."""
 Body = Mapping[str, object]
 
 REQUEST_TIMEOUT_S = 30.0
@@ -33,6 +33,7 @@ STREAM_TIMEOUT_S = 45.0  # three heartbeats of /v1/events
 TIMEOUT_S_MIN = 0.001  # 0 would make the socket non-blocking
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
+SIZE_HEADER = "coterie-blob-bytes"
 _JSON_HEADERS = {"Content-Type": "application/json"}
 _RUN_AS_OWNER_HINT = "run the command as the daemon's user or as root"
 

@@ -13,8 +13,9 @@ from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.runs.recorded_names import refresh_recorded_names
-from coterie.client.calls.connection import StreamEnded
-from coterie.formats.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
+from coterie.client.calls.client import GIT_TIMEOUT_S, Client
+from coterie.client.calls.connection import Body, StreamEnded
+from coterie.features.migration.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
 from coterie.formats.humanize import format_duration
 from coterie_protocols.errors import UserError
 
@@ -68,14 +69,14 @@ def migrate(
     token = read_token() if with_token else ""
     request = {"location": resolve_location(location), "token": token, "step": step, "workflows": files}
     if step in ("move", "undo") and not yes:
-        preview = client.migrate_repository({**request, "dry_run": True})
+        preview = _send_step(client, {**request, "dry_run": True})
         if preview["chosen"] or preview["changes"]:
             _confirm(preview, step)
         request["confirmed"] = (*preview["chosen"], *preview["changes"])
     elif step == "move" and not allow_unset_secrets:
-        _require_secrets(client.migrate_repository({**request, "dry_run": True}))
+        _require_secrets(_send_step(client, {**request, "dry_run": True}))
     try:
-        document = client.migrate_repository(request)
+        document = _send_step(client, request)
     except (KeyboardInterrupt, StreamEnded):
         if step in ("move", "undo"):
             print_message(f"the {step} may be unfinished or still in progress; run the same command again to finish it")
@@ -89,6 +90,11 @@ def migrate(
         print_message(f"there is nothing to {step}")
     elif document["chosen"] and step in _NEXT:
         print_message(_NEXT[step])
+
+
+def _send_step(client: Client, request: Body) -> MigrationDocument:
+    document: MigrationDocument = client.post("/v1/repositories/migrate", request, timeout_s=GIT_TIMEOUT_S)
+    return document
 
 
 def _confirm(preview: MigrationDocument, step: str) -> None:

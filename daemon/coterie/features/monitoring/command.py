@@ -13,8 +13,15 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from coterie.formats.documents import AnswerDocument, PingDocument, TargetDocument
+    from coterie.features.monitoring.documents import (
+        AnswerDocument,
+        NotificationsDocument,
+        NotificationTestDocument,
+        PingDocument,
+        TargetDocument,
+    )
 
+NOTIFY_TIMEOUT_S = 60.0  # the daemon tries each target for up to 45 s
 EXIT_NOT_SENT = 1
 NO_TARGETS_MESSAGE = "no notification targets are configured; see `coterie config notify`"
 
@@ -39,7 +46,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
     If several machines have the same target, only one of them sends to it.
     """
     client = get_client(socket)
-    document = client.notifications()
+    document: NotificationsDocument = client.get("/v1/notifications")
     if as_json:
         print_json(document)
         return
@@ -89,7 +96,7 @@ def test(socket: Path | None, as_json: bool) -> int:
 
     Exits with 1 if any message was not delivered.
     """
-    document = get_client(socket).test_notifications()
+    document: NotificationTestDocument = get_client(socket).post("/v1/notifications/test", timeout_s=NOTIFY_TIMEOUT_S)
     failed = [result for result in document["answers"] if result["problem"]]
     if as_json:
         print_json(document)

@@ -12,7 +12,7 @@ from coterie.system.disk import translate_disk_errors, write_file_durably
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import OidcDocument
+    from coterie.features.oidc.documents import OidcDocument
 
 _ENABLE: Final = "coterie oidc --enable --issuer https://ci.example.org --export DIR"
 _PUBLIC: Final = 0o644
@@ -48,13 +48,13 @@ def oidc(
         with translate_disk_errors(directory):
             (directory / ".well-known").mkdir(parents=True, exist_ok=True)
     if enable:
-        document = client.enable_oidc(issuer)
+        document: OidcDocument = client.post("/v1/oidc/enable", {"issuer": issuer})
     elif rotate:
-        document = client.rotate_oidc_key()
+        document = client.post("/v1/oidc/rotate")
     elif disable:
-        document = client.disable_oidc()
+        document = client.post("/v1/oidc/disable")
     else:
-        document = client.describe_oidc() if directory is None else client.export_oidc_keys()
+        document = client.get("/v1/oidc") if directory is None else client.get("/v1/oidc/export")
     if directory is not None:
         _export(document["files"], directory)
     if as_json:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from coterie.actions.source.git.repository_names import find_repository_names
 from coterie.app.local.standalone_settings import LocalLabels
@@ -27,6 +28,9 @@ from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage, list_unset_secrets
 from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME
+
+if TYPE_CHECKING:
+    from coterie.features.oidc.documents import OidcDocument
 
 
 def check_container_engine(settings: Settings) -> Check:
@@ -127,7 +131,8 @@ def _offers(member: MemberDocument, label: str) -> bool:
 
 def _has_signer(client: Client) -> bool:
     try:
-        return bool(client.describe_oidc()["keys"])
+        document: OidcDocument = client.get("/v1/oidc")
+        return bool(document["keys"])
     except RequestRejected as error:
         if error.problem.get("status") != 404:  # a daemon of an older release has no such route
             raise

@@ -227,7 +227,7 @@ async def test_control_socket_rejects_steps(tmp_path: Path, level: Level) -> Non
 async def test_dashboard_rejects_steps(tmp_path: Path, level: Level) -> None:
     """Steps can connect to the port, but they have no token and cannot request one."""
     with serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)) as path:
-        dashboard = Client(path).open_dashboard()
+        dashboard = Client(path).post("/v1/dashboard")
         script = f"""
         curl -s {dashboard["address"]}v1/status
         curl -s -H 'content-type: application/json' -d '{{"token": "guessed"}}' {dashboard["address"]}session

@@ -112,7 +112,7 @@ def test_accepts_loopback_host_with_any_port(address: Callable[[], str], host: s
 def test_accepts_configured_reverse_proxy_host(tmp_path: Path) -> None:
     server = Dashboard("127.0.0.1:0", False, ["ci.example.com"])
     with serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=server) as path:
-        client = DashboardClient(Client(path).open_dashboard()["url"])
+        client = DashboardClient(Client(path).post("/v1/dashboard")["url"])
         client.host = "ci.example.com"
         client.log_in()
         assert client.request("/v1/status", origin="https://ci.example.com").status == 200

@@ -288,7 +288,7 @@ async def test_an_undo_cancels_nothing_of_a_workflow_that_keeps_running_here(wor
 
 
 async def test_an_unattended_move_needs_the_secrets_of_its_workflows(world: World, monkeypatch, capsys) -> None:
-    def migrate_repository(request):
+    def post(path, request, timeout_s):
         options = {"is_dry_run": request.get("dry_run", False), "confirmed": request.get("confirmed")}
         return asdict(trio.from_thread.run(partial(world.migrate, request["step"], *request["workflows"], **options)))
 
@@ -296,9 +296,7 @@ async def test_an_unattended_move_needs_the_secrets_of_its_workflows(world: Worl
         arguments = ("repository", "migrate", world.url, "--move", "--yes", *options)
         return await trio.to_thread.run_sync(run_command, capsys, *arguments)
 
-    monkeypatch.setattr(
-        "coterie.features.migration.command.get_client", lambda _: Mock(migrate_repository=migrate_repository)
-    )
+    monkeypatch.setattr("coterie.features.migration.command.get_client", lambda _: Mock(post=post))
     monkeypatch.setattr("coterie.features.migration.command.refresh_recorded_names", Mock())
     refused = await move()
     assert (refused.code, world.repo.disabled) == (2, set())

@@ -206,7 +206,9 @@ async def test_a_badge_shows_only_the_status_of_its_branch(tmp_path: Path) -> No
 
 
 def test_the_command_prints_the_link_to_a_badge(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Client, "issue_badge_link", lambda _, *names: {"run": "", "url": "/".join((URL, *names))})
+    monkeypatch.setattr(
+        Client, "get", lambda _, path, repository, branch: {"run": "", "url": f"{URL}/{repository}/{branch}"}
+    )
     assert cli("workflow", "link", "--badge", "app", "--branch", "next").lines == [f"{URL}/app/next"]
     for arguments in ("--badge app RUN", "--badge app --revoke", "--badge app --revoke-all", "RUN --branch next"):
         assert cli("workflow", "link", *arguments.split()).code == 2
