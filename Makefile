@@ -63,7 +63,7 @@ format: $(DEVELOPMENT) ## Format the code and apply ruff's fixes
 	$(BIN)/ruff check --fix .
 
 generate: $(DEVELOPMENT) ## Regenerate the files that are derived from the source
-	cd tests && ../$(BIN)/python -m support.generate_documents
+	for generator in tests/support/generate_*.py; do PYTHONPATH=tests $(BIN)/python -P "$$generator"; done
 
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(MYPY)

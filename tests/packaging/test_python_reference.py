@@ -4,4 +4,4 @@ from support.generate_reference import TARGET, generate
 
 
 def test_reference_is_current() -> None:
-    assert TARGET.read_text() == generate(), "run: .venv/bin/python tests/support/generate_reference.py"
+    assert TARGET.read_text() == generate(), "run: make generate"

@@ -1,6 +1,6 @@
 """Generates docs/reference.md from the signatures and docstrings of the public Python names.
 
-Run it after changing them: `python tests/support/generate_reference.py`.
+Run it after changing them: `make generate`.
 """
 
 import ast
