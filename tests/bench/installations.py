@@ -1,4 +1,4 @@
-"""Installs this version and release 0.3.0 side by side, for benchmarks and the test of an upgrade.
+"""Installs this version and a release side by side, for benchmarks and the test of an upgrade.
 
 The release comes from the Git history of this clone, and uses the installed dependencies.
 """
@@ -22,7 +22,7 @@ from coterie_protocols.errors import UserError
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 RELEASE: Final = "0.3.0"
-RELEASE_COMMIT: Final = "c6ffc08"
+RELEASE_COMMITS: Final = {"0.3.0": "c6ffc08", "0.4.0": "3e4402d"}
 SOURCE_DIRS: Final = ("daemon", "protocols")
 TIMES_RELEASE_MAX: Final = 1.2
 DAEMON_SETTINGS: Final = {**SETTINGS, "container_engine": "none", "listen": ["/ip4/127.0.0.1/tcp/0"]}
@@ -65,9 +65,9 @@ class Installation:
                 daemon.terminate()
 
 
-def install_versions(folder: Path) -> tuple[Installation, Installation]:
-    """Return this version and the release."""
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT, *SOURCE_DIRS])
+def install_versions(folder: Path, release: str = RELEASE) -> tuple[Installation, Installation]:
+    """Return this version and a release."""
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMITS[release], *SOURCE_DIRS])
     (folder / "source").mkdir()
     subprocess.run(["tar", "-xC", folder / "source"], input=archive, check=True)
     return Installation(folder / "new", ROOT), Installation(folder / "old", folder / "source")

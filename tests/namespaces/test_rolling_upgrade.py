@@ -1,4 +1,4 @@
-"""Tests that no push is lost or repeated while three real members are upgraded from the last release, one by one."""
+"""Tests that no push is lost or repeated while three real members are upgraded from a release, one by one."""
 
 import subprocess
 import threading
@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from bench.installations import install_versions
+from bench.installations import RELEASE_COMMITS, install_versions
 from namespaces.chaos_cluster import RECOVERY_S_MAX, ChaosCluster, Node
 from namespaces.lab import Lab, require_lab
 from namespaces.push_chaos import SETTINGS, PushChaosTest
@@ -23,11 +23,11 @@ DEFAULT_LEASE: Final = {"lease_s": 12.0}
 
 
 class ReleasedCluster(ChaosCluster):
-    """Members whose data directories and daemons are those of the last release."""
+    """Members whose data directories and daemons are those of a release."""
 
-    def __init__(self, lab: Lab, directory: Path) -> None:
+    def __init__(self, lab: Lab, directory: Path, release: str) -> None:
         super().__init__(lab, directory, {**SETTINGS, **DEFAULT_LEASE})
-        _, self._release = install_versions(directory)
+        _, self._release = install_versions(directory, release)
         for node in self.nodes:
             node.daemon.python = self._release.python
 
@@ -53,7 +53,10 @@ class ReleasedCluster(ChaosCluster):
 
 
 def _is_upgraded(node: Node) -> bool:
-    return "conclusion" in node.daemon.client.runs(1)["runs"][0]
+    return (
+        "warnings"
+        in node.daemon.client.get("/v1/openapi.json")["components"]["schemas"]["EnvironmentView"]["properties"]
+    )
 
 
 class RollingUpgrade(PushChaosTest):
@@ -82,10 +85,11 @@ class RollingUpgrade(PushChaosTest):
 @pytest.mark.daemons
 @pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
-def test_a_rolling_upgrade_loses_and_repeats_no_push(tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", RELEASE_COMMITS)
+def test_a_rolling_upgrade_loses_and_repeats_no_push(release: str, tmp_path: Path) -> None:
     require_lab()
     with Lab() as lab:
-        test = RollingUpgrade(lab, tmp_path, 0, ReleasedCluster(lab, tmp_path))
+        test = RollingUpgrade(lab, tmp_path, 0, ReleasedCluster(lab, tmp_path, release))
         test.push_during(test.upgrade_in_turn, PUSH_INTERVAL_S)
     history, builds = test.history, test.count_builds()
     starts = Counter(execution.job for execution in history.executions)
