@@ -318,7 +318,7 @@ class CoreSettings(SettingsModel, defer_build=True):
 
     # IPFS
 
-    blob_readers: Annotated[BlobReaders, Live.NOW] = ()
+    blob_readers: BlobReaders = ()
     """Non-members that can download this machine's blobs (artifacts, logs and source trees) with Bitswap: either the
     peer IDs of your IPFS nodes (see `ipfs id`), or `anyone` to allow every peer that knows a blob's CID.
     `coterie blob get` also requests blobs from the listed nodes."""

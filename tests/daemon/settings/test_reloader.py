@@ -36,10 +36,18 @@ def test_current_settings_omit_the_changes_that_need_a_restart(path):
     assert reloader.get_status().restart_needed == ("policy.allow",)
 
 
+def test_a_removed_blob_reader_needs_a_restart(path):
+    """The network checks the readers with which it started."""
+    path.write_text("blob_readers: [anyone]\n")
+    reloader = SettingsReloader(path, {})
+    path.write_text("slots: 1\n")
+    assert reloader.get_status().restart_needed == ("blob_readers",)
+
+
 def test_settings_that_were_live_in_release_0_4_are_still_live():
     released = """
         action_cache action_credentials action_lock_ignore_unknown action_mirrors action_mirrors_public action_overrides
-        action_url blob_readers cache_bytes_max container_credentials job_cpus job_disk job_env job_files job_graphics
+        action_url cache_bytes_max container_credentials job_cpus job_disk job_env job_files job_graphics
         job_memory job_mirror_credentials job_processes keep labels log_bytes_max log_format log_level machine_cpus
         machine_memory notify pause pings policy pull_request_comments skip_actions skip_other_platforms slots
         stands_in_for untrusted_reaches
