@@ -64,6 +64,8 @@ format: $(DEVELOPMENT) ## Format the code and apply ruff's fixes
 
 generate: $(DEVELOPMENT) ## Regenerate the files that are derived from the source
 	for generator in tests/support/generate_*.py; do PYTHONPATH=tests $(BIN)/python -P "$$generator"; done
+	$(BIN)/python -m coterie.engine.files.file_model
+	reference=$$($(BIN)/coterie config); echo "$$reference" >config/coterie.yaml
 
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(MYPY)

@@ -1,4 +1,1 @@
-"""Assembles the daemon and sets up its prerequisites: coterie membership, the instance lock and logging.
-
-This package may import any package except `cli`. Only `cli` imports it.
-"""
+"""Assembles, starts and installs the daemon, and runs workflows without one (`local/`)."""

@@ -1,6 +1,4 @@
-"""Integration with forges (GitHub, Gitea and Forgejo): rate-limited API clients and discovery of repositories and
-workflows.
+"""Polls the repositories of GitHub, Gitea and Forgejo, turns their changes into runs, and reports the results.
 
-The modules at the top level of this package depend on neither the peer nor the settings. They treat repository content
-as untrusted input and never execute it.
+This package treats the content of repositories as untrusted input, and never executes it.
 """

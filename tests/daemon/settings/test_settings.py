@@ -38,7 +38,7 @@ def _get_error(config: Path | None = None, **overrides: object) -> str:
 
 def test_example_file_is_current() -> None:
     text = (CONFIG / "coterie.yaml").read_text(encoding="utf-8")
-    assert text == render_reference(), "run: coterie config > config/coterie.yaml"
+    assert text == render_reference(), "run: make generate"
 
 
 def test_example_file_lists_every_setting_with_its_default() -> None:

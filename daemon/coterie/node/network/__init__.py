@@ -1,7 +1,7 @@
 """Peer discovery and connectivity over libp2p, behind the `coterie.node.ports.network.Network` port.
 
-Only this package imports libp2p. It delivers messages without interpreting them. See docs/architecture.md for its
-components.
+Only this package imports libp2p. It delivers messages without interpreting them. `composition.py` builds its
+components, and `adapter.py` exposes them.
 """
 
 from coterie.node.network.replacements import install_replacements
