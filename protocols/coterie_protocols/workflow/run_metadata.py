@@ -8,7 +8,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self, dataclass_transform
 
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.clock.provenance import Provenance, parse_provenance_untrusted, provenance_to_value
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.names import PAUSE_S_MAX
 
 _PROVENANCE_KEY: Final = "provenance"
@@ -153,6 +155,8 @@ class RunMetadata(_StringMap):
     """Like `called_commits`, with `FULL_REF@SERVER` as values. Releases before 0.5.0 do not record it."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
+    unconfirmed_actor: str = _entry()
+    """Set if the forge names the actor only as an author, so that someone else may have caused the event or commit."""
 
     @property
     def repository_name(self) -> str:
@@ -237,6 +241,17 @@ class RunMetadata(_StringMap):
 
     def with_upstream_people(self, people: Iterable[str]) -> Self:
         return self._replace(_PEOPLE_KEY, " ".join(sorted(set(people))) or None)
+
+    @property
+    def has_unverified_name(self) -> bool:
+        """Whether a forge's polled actor is no account. A watched clone or an older poller names a commit's author."""
+        is_polled = self.is_packed_by_poller and not self.requester and self.host_type in DIALECTS
+        return is_polled and bool(self.actor) and not self.actor_id
+
+    @property
+    def has_unknown_actor(self) -> bool:
+        """Whether the forge did not name the account that caused both the run's event and its commit."""
+        return self.actor.lower() == UNKNOWN_USER or bool(self.unconfirmed_actor) or self.has_unverified_name
 
     def with_actor(self, login: str, id_: str) -> Self:
         return self._replace("actor", login or None)._replace("actor_id", id_ or None)

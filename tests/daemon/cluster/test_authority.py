@@ -21,7 +21,7 @@ from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
 from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES, Promises
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
-from coterie_protocols.sync.messages import FINALITY_VERSION, VERSION
+from coterie_protocols.sync.messages import FINALITY_VERSION, PEOPLE_VERSION, VERSION
 from daemon.cluster.test_debug_runs import PLAIN, SHA, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Team
 from protocols.builders import key
@@ -67,6 +67,10 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
     ("version", "roles", "ignored"),
     [
         (VERSION, {"work"}, []),
+        (PEOPLE_VERSION, {"work"}, []),
+        (PEOPLE_VERSION, {"submit"}, []),
+        (PEOPLE_VERSION, {"submit", "work"}, ["--prevent-self-review for some events"]),
+        (PEOPLE_VERSION, {"work", "vouch"}, ["--prevent-self-review for some events"]),
         (FINALITY_VERSION, {"work"}, ["--prevent-self-review"]),
         (FINALITY_VERSION, {"submit"}, []),
         (FINALITY_VERSION - 1, {"submit"}, ["shared rules", "--protected"]),

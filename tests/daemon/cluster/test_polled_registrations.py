@@ -133,6 +133,18 @@ async def test_a_workflow_run_inherits_an_account_but_never_an_authors_name(
     assert (git.actor, git.actor_id) == expected
 
 
+@pytest.mark.parametrize("mark", ["", "true"])
+async def test_a_workflow_run_inherits_the_doubt_about_its_actor(
+    team: Team, mark: str, autojump_clock: MockClock
+) -> None:
+    upstream = RunMetadata(actor="ada", actor_id="1", unconfirmed_actor=mark)
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit(replace(BUILD, git=BUILD.git | upstream), FETCHED)
+        await register(admin, shared=True)
+        plan = decode_submission_untrusted(admin.harness.blobs.read_bytes(follow(admin, run).plan))
+    assert (plan.git.actor, is_self_review(Person("git.example.org", "2", "bob"), (), plan)) == ("ada", bool(mark))
+
+
 @pytest.mark.parametrize("second", [None, Person("git.example.org", "2", "bob")])
 async def test_everyone_who_reran_a_run_of_a_chain_has_started_the_next_one(
     team: Team, second: Person | None, autojump_clock: MockClock

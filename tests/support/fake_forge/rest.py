@@ -331,7 +331,8 @@ def list_activity(call: RouteCall, repo: Repo) -> Reply:
     """List the last push to a branch, and the earlier ones to the default branch."""
     fill, ref = call.forge.description.fill_required, call.query["ref"]
     commit = call.forge.state.resolve_branch(repo, ref)
-    pushers = repo.pushers if ref == f"refs/heads/{repo.branch}" and commit == repo.commit else {commit: "ada"}
+    is_default = ref == f"refs/heads/{repo.branch}" and commit == repo.commit
+    pushers = repo.pushers if is_default else {commit: repo.pushers.get(commit or "", "ada")}
     pushes = [
         {"ref": ref, "after": after, "actor": fill("simple-user", {"login": by})} for after, by in pushers.items()
     ]

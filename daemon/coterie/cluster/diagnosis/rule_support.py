@@ -1,4 +1,4 @@
-"""Finds the members whose release would not enforce the rules of an environment."""
+"""Finds the members whose release would not enforce the rules of an environment, or those of result reuse."""
 
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
@@ -6,12 +6,17 @@ from typing import Final, NamedTuple
 from coterie.formats.humanize import format_names
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.clock.people import name_forge_approver
-from coterie_protocols.replica.queries.members import MemberQueries
-from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, PEOPLE_VERSION
+from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, PEOPLE_VERSION, REUSE_VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 
 OLDER_MEMBERS_HINT: Final = "upgrade those members, or remove them with `coterie peer remove`"
-_VERSIONS: Final = {"0.2.0": HORIZON_PARTS_VERSION, "0.3.0": FINALITY_VERSION, "0.4.0": PEOPLE_VERSION}
+_VERSIONS: Final = {
+    "0.2.0": HORIZON_PARTS_VERSION,
+    "0.3.0": FINALITY_VERSION,
+    "0.4.0": PEOPLE_VERSION,
+    "0.5.0": REUSE_VERSION,
+}
 _RUNNERS: Final[tuple[Role, ...]] = ("work", "admin")
 """The roles that approve and run jobs. An admin can give itself any role."""
 
@@ -23,6 +28,7 @@ class _Rule(NamedTuple):
     is_used: Callable[[EnvironmentRules, bool], object]
     release: str
     roles: tuple[Role, ...] = _RUNNERS
+    includes_pollers: bool = False
 
 
 _RULES: Final = (
@@ -34,13 +40,35 @@ _RULES: Final = (
     _Rule("--protected", lambda rules, _: rules.protected, "0.3.0", (*_RUNNERS, "submit", "observe")),
     _Rule("users and teams as approvers", lambda rules, _: any(map(name_forge_approver, rules.approvers)), "0.4.0"),
     _Rule("--prevent-self-review", lambda rules, _: rules.prevent_self_review, "0.4.0"),
+    # An older poller names an author as the actor, and an older voucher accepts an actor that is not confirmed.
+    _Rule(
+        "--prevent-self-review for some events",
+        lambda rules, _: rules.prevent_self_review,
+        "0.5.0",
+        ("vouch", "admin"),
+        includes_pollers=True,
+    ),
 )
 
 
-def describe_ignored_rules(members: MemberQueries, rules: EnvironmentRules, *, is_shared: bool) -> Iterator[str]:
+def describe_ignored_rules(replica: ReplicaQueries, rules: EnvironmentRules, *, is_shared: bool) -> Iterator[str]:
     """Yield a warning for each rule that a member would ignore, even if that member is offline now."""
     for rule in (rule for rule in _RULES if rule.is_used(rules, is_shared)):
-        older = set(members.find_older_than(_VERSIONS[rule.release])).intersection(members.find_with_role(*rule.roles))
-        if older:
-            names = format_names(sorted(map(members.get_name, older)))
+        if names := _name_older(replica, rule.release, rule.roles, includes_pollers=rule.includes_pollers):
             yield f"{names} would ignore {rule.name} until upgraded to {rule.release} or later"
+
+
+def describe_reused_gates(replica: ReplicaQueries) -> Iterator[str]:
+    """Yield a warning if an older member can poll. It records the tree by which older workers reuse any job."""
+    if names := _name_older(replica, "0.5.0", (), includes_pollers=True):
+        yield (
+            f"in the runs that {names} would poll, members before 0.5.0 also reuse the jobs that gate deployments; "
+            "upgrade them, or use `coterie repository add --no-reuse-results`"
+        )
+
+
+def _name_older(replica: ReplicaQueries, release: str, roles: tuple[Role, ...], *, includes_pollers: bool) -> str:
+    members, is_poller = replica.members, replica.coterie.repositories.is_poller
+    able = {*members.find_with_role(*roles), *filter(is_poller, members if includes_pollers else ())}
+    older = able.intersection(members.find_older_than(_VERSIONS[release]))
+    return format_names(sorted(map(members.get_name, older))) if older else ""

@@ -73,7 +73,7 @@ class EnvironmentService:
 def build_environment_view(
     replica: ReplicaQueries, repository: str, name: str, rules: EnvironmentRules, *, is_shared: bool = False
 ) -> EnvironmentView:
-    warnings = tuple(describe_ignored_rules(replica.members, rules, is_shared=is_shared))
+    warnings = tuple(describe_ignored_rules(replica, rules, is_shared=is_shared))
     settings = rules.branches, rules.tags, rules.approvers, rules.protected, rules.prevent_self_review
     return EnvironmentView(name, repository, *settings, is_shared=is_shared, warnings=warnings)
 

@@ -32,6 +32,8 @@ from coterie_protocols.sync.messages import REUSE_VERSION
 RUNS_COMPARED_MAX: Final = 16
 """The number of the newest runs of a workflow and tree whose results are considered."""
 PROBE_S_MAX: Final = 30.0
+_OLDER_POLLER: Final = "a member with an older release started its run"
+"""A 0.4.0 worker's note for a run without a tree. A newer poller omits the tree too, to keep it from reusing jobs."""
 
 
 class _Result(NamedTuple):
@@ -228,7 +230,8 @@ def describe_reuse(record: ReuseRecord | None) -> str:
         return f"not run, because the job had the same tree and the same inputs in run {source}"
     note = f"with `coterie repository add --reuse-results`, it would have used run {source}" if source else record.note
     is_worth_saying = record.obstacle not in ("", reuse.FAILED) and not note.endswith(record.obstacle)
-    return f"not reused: {note}" + (f"\nlater jobs cannot reuse it: {record.obstacle}" if is_worth_saying else "")
+    text = f"not reused: {note}" + (f"\nlater jobs cannot reuse it: {record.obstacle}" if is_worth_saying else "")
+    return text.replace(_OLDER_POLLER, reuse.OLDER_MEMBER)
 
 
 def measure_savings(run: Run, runs: RunQueries) -> tuple[float, float]:

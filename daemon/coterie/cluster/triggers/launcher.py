@@ -18,7 +18,6 @@ from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.clock.people import UNKNOWN_USER, Person
-from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient, NotFound, TryLater
@@ -123,14 +122,10 @@ class WorkflowLauncher:
 
 
 def _inherit_actor(git: RunMetadata, cause: RunMetadata) -> RunMetadata:
-    """Return a workflow's metadata with the actor of its cause: its registration, or the run that it follows.
-
-    On a forge, a polled actor without an ID is no account. A watched clone or an older poller names a commit's author.
-    """
-    is_polled = cause.provenance is not None and cause.provenance.is_fetched and not cause.requester
-    actor = cause.actor or git.actor
-    is_unverified = is_polled and actor and not cause.actor_id and git.host_type in DIALECTS
-    return git.with_actor(UNKNOWN_USER if is_unverified else actor, cause.actor_id)
+    """Return a workflow's metadata with the actor of its cause: its registration, or the run that it follows."""
+    cause = cause.with_actor(cause.actor or git.actor, cause.actor_id)
+    git |= RunMetadata(unconfirmed_actor=cause.unconfirmed_actor).drop_empty()
+    return git.with_actor(UNKNOWN_USER if cause.has_unverified_name else cause.actor, cause.actor_id)
 
 
 def _leave_to_pollers(git: RunMetadata, replica: ReplicaQueries) -> None:

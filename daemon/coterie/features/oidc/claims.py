@@ -19,7 +19,6 @@ from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowIns
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Submit
-from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed
@@ -126,7 +125,7 @@ class ClaimResolver:
 
         config = self.jobs.build_config(attempt, workflow.submission)
         github, context = build_github_context(config, job.job), build_job_context(config, "")
-        has_account = repository.host_type in DIALECTS and github.get("actor") != UNKNOWN_USER
+        has_account = repository.host_type in DIALECTS and not submission.git.has_unknown_actor
         if not has_account or submission.event in _EVENTS_WITHOUT_ACCOUNT:
             github |= {"actor": "", "actor_id": ""}
         if environment:

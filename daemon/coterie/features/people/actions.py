@@ -18,7 +18,7 @@ from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team, name_for
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.authority.approval import SELF_REVIEW_DENIED, Gate, is_fork_request, may_decide
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.workflow.authority.environments import has_unknown_actor, is_self_review
+from coterie_protocols.workflow.authority.environments import is_self_review
 
 _Gates = Sequence[tuple[TaskSpec, Gate]]
 
@@ -197,7 +197,7 @@ class PersonActions:
             plan = await self.reruns.fetch_plan(run)
             if is_self_review(person, self.node.runs.list_all_initiators(run), plan):
                 allowed = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
-                if not allowed and has_unknown_actor(plan):
+                if not allowed and plan.git.has_unknown_actor:
                     raise _UnknownActor(run, gates)
                 if not allowed:
                     raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")

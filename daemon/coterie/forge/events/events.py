@@ -27,6 +27,7 @@ class RepositoryEvent:
     `subject` distinguishes it from other events with the same name, and is the same for every member that sees it.
     `changed` is None if the changed paths are unknown. `is_fork` means that `commit` contains a fork's code.
     `requester` is the member that asked for the event. `title` is the commit's subject, if the payload has no title.
+    `has_unconfirmed_actor` means that the actor is an author, and someone else may have caused the event or commit.
     """
 
     name: str
@@ -42,6 +43,7 @@ class RepositoryEvent:
     requester: str = ""
     title: str = ""
     actor_id: str = ""
+    has_unconfirmed_actor: bool = False
 
     def caused_by(self, account: Json) -> "RepositoryEvent":
         """Return the event with a forge's account as its actor, or with UNKNOWN_USER if the forge named none."""

@@ -5,7 +5,7 @@ The cursor NEWEST_KEY is the highest number seen so far. Each open pull request 
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from math import inf
 from typing import Final
@@ -164,22 +164,22 @@ class PullRequestSync:
                 return [] if decision == "rejected" else None
         elif is_fork and pull_request["state"] != "open":
             await self._withdraw_request(number, head)
-        for index, event in enumerate(events):
-            if event.payload["action"] == "synchronize" and (finder := self._get_head_finder(pull_request, branch)):
-                seen_at = -inf if is_fork else inf  # a fork's push is older than its approval
-                events[index] = event.caused_by(await finder.find_account(branch, old["head"], head, seen_at))
+        if any(event.payload["action"] in ("opened", "synchronize") for event in events):
+            pusher = await self._find_pusher(pull_request, branch, old["head"], head)
+            events = [_attribute(event, pusher) for event in events]
         return [
             item
             for item in events
             if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
         ]
 
-    def _get_head_finder(self, pull_request: Document, branch: str) -> PusherFinder | None:
-        """Return the finder for the repository that has a pull request's branch, if there is one."""
-        if not is_from_fork(pull_request):
-            return self.pushers if branch in self.refs else None
+    async def _find_pusher(self, pull_request: Document, branch: str, before: str, head: str) -> Document:
+        """Return the account that pushed a pull request's head, or nothing if no repository has its branch."""
+        if not is_from_fork(pull_request):  # a branch that the fetch did not see may never be in the log
+            return await self.pushers.find_account(branch, before, head, inf if branch in self.refs else -inf)
         fork = get_string_at(pull_request, "head", "repo", "full_name")
-        return PusherFinder(self.api, fork, {}) if fork else None
+        # A fork's push is older than its approval, so it is not worth a wait.
+        return await PusherFinder(self.api, fork, {}).find_account(branch, before, head, -inf) if fork else {}
 
     def _is_waiting(self, number: int, head: str) -> bool:
         request = find_request(self.workflows, number, head)
@@ -190,6 +190,13 @@ class PullRequestSync:
         is_waiting = self._is_waiting(number, head)
         if is_waiting and request and request.origin and node.local.may_change((request.origin.submitter,)):
             await node.cancel(request.id, PULL_REQUEST_CLOSED)
+
+
+def _attribute(event: RepositoryEvent, pusher: Document) -> RepositoryEvent:
+    """Apply the pusher of the head. `opened` runs the head that a poll finds, which anyone may have pushed since."""
+    if event.payload["action"] == "opened":
+        return replace(event, has_unconfirmed_actor=pusher.get("login") != event.actor)
+    return event.caused_by(dict(pusher)) if event.payload["action"] == "synchronize" else event
 
 
 def _to_cursors(subject: str, state: State) -> State:

@@ -116,4 +116,6 @@ def _build_state(id_: int, description: str) -> tuple[str, State]:
 
 def _build_event(action: str, release: Document, state: str, ref: str, commit: str) -> RepositoryEvent:
     payload: dict[str, Json] = {"action": action, "release": dict(release)}
-    return RepositoryEvent("release", f"{release['id']}/{action}/{state}", ref, commit, "", payload)
+    subject = f"{release['id']}/{action}/{state}"
+    # No forge says who published a release. It may have been a draft between two polls.
+    return RepositoryEvent("release", subject, ref, commit, "", payload, has_unconfirmed_actor=True)

@@ -391,6 +391,7 @@ class CommitWorkflows:
             repository_owner_id=get_account_id(described.get("owner") if isinstance(described, dict) else None),
             former_names=repository.former_names,
             requester=event.requester,
+            unconfirmed_actor="true" if event.has_unconfirmed_actor else "",
             title=event.title,
         )
         return (

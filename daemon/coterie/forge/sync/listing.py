@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from coterie.cluster.diagnosis.rule_support import describe_reused_gates
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
@@ -73,6 +74,7 @@ def build_repository_view(
         problems=problems,
         warnings=(
             *list_handover_problems(node, repository),
+            *(describe_reused_gates(node) if repository.reuse_results else ()),
             *list_expiries(node, repository).values(),
             *_check_apps(node, repository, warnings),
             *audit,

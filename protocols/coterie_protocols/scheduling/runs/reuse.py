@@ -26,6 +26,7 @@ TAKING_EVENTS: Final = frozenset({"push", "pull_request", "merge_group"})
 PROVIDING_EVENTS: Final = TAKING_EVENTS | {"workflow_dispatch"}
 CONTEXT_PREFIX: Final = "context "
 """The start of the name of an input such as `github.ref`. These are the cheapest to evaluate."""
+OLDER_MEMBER: Final = "a member had an older release when its run started"
 FAILED: Final = "it failed"
 
 
@@ -93,7 +94,7 @@ def find_run_obstacle(op: Submit, provenance: Provenance) -> str:
         return "its run is placed as a whole, or is at-most-once"
     if provenance.tree:
         return ""
-    return "a member had an older release when its run started" if op.source else "its run has no source tree"
+    return OLDER_MEMBER if op.source else "its run has no source tree"
 
 
 def find_trigger_obstacle(op: Submit) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
-from coterie_protocols.clock.people import UNKNOWN_USER, Person
+from coterie_protocols.clock.people import Person
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.names import PeerId, Placement
@@ -78,14 +78,9 @@ def is_self_review(
     if isinstance(approver, Person):
         git = submission.git
         is_actor = approver.id == git.actor_id or approver.login.lower() == git.actor.lower()
-        if is_actor or has_unknown_actor(submission) or is_listed(approver, tuple(map(PeerId, git.upstream_people))):
+        if is_actor or git.has_unknown_actor or is_listed(approver, tuple(map(PeerId, git.upstream_people))):
             return True
     return is_initiator(approver, initiators)
-
-
-def has_unknown_actor(submission: Submission) -> bool:
-    """Return whether the forge did not name the person whose event started a run."""
-    return submission.git.actor.lower() == UNKNOWN_USER
 
 
 def _build_failing_step(job: PlannedJob) -> Step:

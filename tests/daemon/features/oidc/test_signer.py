@@ -163,13 +163,19 @@ async def test_a_member_that_has_lost_the_work_role_gets_no_token(tmp_path):
     ],
 )
 async def test_the_actor_is_claimed_only_if_the_forge_has_named_it(tmp_path, event, host_type, actor):
-    changes = {"git": MAIN | RunMetadata(actor="alice"), "repository": replace(REPOSITORY, host_type=host_type)}
+    changes = {
+        "git": MAIN | RunMetadata(actor="alice", actor_id="7"),
+        "repository": replace(REPOSITORY, host_type=host_type),
+    }
     scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}", event=event, **changes)
     assert (await scene.get_claims(scene.claim()))["actor"] == actor
 
 
-async def test_an_unknown_actor_is_not_claimed(tmp_path):
-    changes = {"git": MAIN | RunMetadata(actor="ghost"), "repository": replace(REPOSITORY, host_type="github")}
+@pytest.mark.parametrize(
+    "actor", [{"actor": "ghost"}, {"actor": "Alice"}, {"actor": "alice", "actor_id": "7", "unconfirmed_actor": "true"}]
+)
+async def test_an_unknown_actor_is_not_claimed(tmp_path, actor):
+    changes = {"git": MAIN | RunMetadata.from_map(actor), "repository": replace(REPOSITORY, host_type="github")}
     scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}", event="push", **changes)
     assert (await scene.get_claims(scene.claim()))["actor"] == ""
 

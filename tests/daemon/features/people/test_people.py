@@ -44,6 +44,7 @@ from support.fake_forge.forge import FakeForge
 from support.fake_forge.people import add_comment
 from support.fake_forge.server import serve_forge
 from support.fake_forge.state import Repo
+from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 from support.service_harness import ServiceHarness
 
@@ -199,7 +200,7 @@ async def test_a_schedules_actor_is_the_pusher_even_after_the_forge_has_forgotte
     assert list_reviewers(world, await start_schedule()) == []
 
 
-async def test_an_author_is_the_actor_only_of_opening_a_pull_request_or_creating_a_release(world: World) -> None:
+async def test_being_the_author_does_not_prove_who_caused_an_event(world: World) -> None:
     types = "opened, labeled, edited, closed, reopened, synchronize"
     text = f"on: {{pull_request: {{types: [{types}]}}, release: {{types: [published, edited]}}}}\n{JOBS}"
     world.github.state.push("acme/app", {CI: text, DEPLOY: f"on: workflow_dispatch\n{JOBS}"})
@@ -221,13 +222,43 @@ async def test_an_author_is_the_actor_only_of_opening_a_pull_request_or_creating
     assert sorted(reviewers) == [
         ("pull_request", "closed", []),
         ("pull_request", "edited", []),
-        ("pull_request", "opened", ["bob", "cleo"]),
+        ("pull_request", "opened", []),
         ("pull_request", "reopened", []),
         ("pull_request", "synchronize", []),
         ("release", "edited", []),
         ("release", "published", []),
-        ("release", "published", ["ada", "cleo"]),
+        ("release", "published", []),
     ]
+    published = (plan for plan in world.harness.list_plans() if plan.payload["action"] == "published")
+    assert {plan.payload["release"]["id"]: plan.git.actor for plan in published} == {1: "bob", 2: UNKNOWN_USER}
+
+
+@pytest.mark.parametrize("fork", ["", "ada/app"])
+@pytest.mark.parametrize(("pusher", "reviewers"), [("ada", ["bob", "cleo"]), ("bob", []), (UNKNOWN_USER, [])])
+async def test_the_opener_of_a_pull_request_counts_only_if_they_pushed_its_head(
+    world: World, fork: str, pusher: str, reviewers: list[str]
+) -> None:
+    head = open_pull_request(world.github, {"b": "1"}, fork)["head"]
+    if fork:
+        repo = world.github.state.push(fork, {"b": "1"}, branch="fix")
+        WorkTree(world.github.state.git_root / "work").git("push", "--force", f"../{fork}.git", "HEAD:refs/heads/fix")
+        repo.commit = head["sha"]
+    else:
+        repo, head["sha"] = world.repo, push(world.github, "refs/heads/fix", {"b": "1"})
+    repo.pushers[head["sha"]] = pusher
+    await world.harness.poll()
+    if fork:
+        await world.harness.people.decide(world.get_person("cleo"), world.list_runs()[-1].run)
+        await world.harness.poll()
+    plan = world.harness.list_plans()[-1]
+    assert (plan.payload["action"], plan.git.actor, list_reviewers(world, plan)) == ("opened", "ada", reviewers)
+
+
+async def test_a_name_that_an_older_poller_took_from_a_commit_is_no_account(world: World) -> None:
+    await world.push_deployment("@bob")
+    plan = world.harness.list_plans()[-1]
+    assert list_reviewers(world, plan) == ["bob", "cleo"]
+    assert list_reviewers(world, replace(plan, git=plan.git.with_actor("Ada L.", ""))) == []
 
 
 async def test_only_writers_rerun_cancel_and_dispatch(world: World) -> None:

@@ -730,3 +730,7 @@ async def test_an_older_member_gets_no_tree_by_which_to_reuse_results(
     await approver.poll()
     [run] = approver.replica.runs.all
     assert bool(run.origin.tree) != has_older_member
+    for reuses in (True, False):
+        view = await approver.service.add(f"{github.url}/acme/app", "", "", None, reuse_results=reuses)
+        for texts in (view.warnings, approver.service.list_repositories()[0].warnings):  # `doctor` prints the latter
+            assert any("gate deployments" in text for text in texts) == (reuses and has_older_member)

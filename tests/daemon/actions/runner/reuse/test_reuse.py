@@ -23,6 +23,7 @@ from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.reuse.job_inputs import find_gated_job, find_job_obstacle, find_readers
 from coterie.actions.runner.runs.workflow_instance import RunValues
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.cluster.runs.reuse import describe_reuse
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import fit_to_limits
@@ -260,6 +261,12 @@ def test_why_a_run_has_no_tree(source: object, reason: str) -> None:
     op: Any = SimpleNamespace(source=source, facts=None, event="push", placement="job", guarantee="")
     provenance: Any = SimpleNamespace(is_fork=False, is_fetched=True, is_shadow=False, tree="")
     assert reason in find_run_obstacle(op, provenance)
+
+
+def test_an_older_workers_note_does_not_blame_the_poller() -> None:
+    note = "a member with an older release started its run"
+    expected = "not reused: a member had an older release when its run started"
+    assert describe_reuse(ReuseRecord("ran", note=note, obstacle=note)) == expected
 
 
 async def test_without_the_option_a_job_runs_and_names_its_twin(machine: Machine) -> None:
