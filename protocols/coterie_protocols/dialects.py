@@ -54,6 +54,7 @@ class GitHub:
     # Events
     has_ref_activity = True  # a log of each branch's updates, as opposed to one feed for the whole repository
     logs_tag_pushes = False
+    has_timeline_pushes = False  # a pull request's timeline says who added each head
     has_merge_refs = True  # an open pull request has a merge commit
     moves_closed_heads = False
 
@@ -133,6 +134,7 @@ class Gitea:
     # Events
     has_ref_activity = False
     logs_tag_pushes = True
+    has_timeline_pushes = True
     has_merge_refs = False
     moves_closed_heads = True  # a closed pull request reports the current tip of its branch
 

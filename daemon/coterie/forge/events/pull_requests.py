@@ -33,6 +33,7 @@ from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.recorder import ChangeRecorder
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 
@@ -166,6 +167,8 @@ class PullRequestSync:
             await self._withdraw_request(number, head)
         if any(event.payload["action"] in ("opened", "synchronize") for event in events):
             pusher = await self._find_pusher(pull_request, branch, old["head"], head)
+            if pusher.get("login", UNKNOWN_USER) == UNKNOWN_USER:  # a fork may be private, and a log forgets
+                pusher = await self.pushers.find_in_timeline(number, head)
             events = [_attribute(event, pusher) for event in events]
         return [
             item

@@ -12,7 +12,7 @@ import trio
 
 from coterie.actions.source.git.changes import NULL_SHA
 from coterie.forge.client.api import GitHubApi
-from coterie.forge.client.responses import ApiError, ForgeUnreachable, RateLimited
+from coterie.forge.client.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
 from coterie.forge.events.events import get_account_id
 from coterie.forge.events.pushes import TAG
 from coterie.forge.repositories.forge_queries import Document
@@ -91,6 +91,19 @@ class PusherFinder:
                 log.info("cannot determine who pushed", repository=self.full_name, ref=ref, reason=error.message)
                 self.logins[update] = UNKNOWN_USER
         return self.logins[update]
+
+    async def find_in_timeline(self, number: int, head: str) -> Document:
+        """Return the account that added `head` to a pull request, if the forge says so. May raise ApiError."""
+        if not self.api.host.dialect.has_timeline_pushes:
+            return {}
+        try:
+            with (await self.api.get(f"/repos/{self.full_name}/issues/{number}/timeline")).read() as document:
+                pushes = [entry for entry in document or () if entry["type"] == "pull_push"]
+                return dict(pushes[-1]["user"] or {}) if pushes and f'"{head}"]' in pushes[-1]["body"] else {}
+        except ApiError as error:
+            if not is_denied(error):
+                raise
+            return {}
 
     async def _wait_for_entry(self, update: RefUpdate, before: str, deadline: float) -> str:
         is_expected = self.api.host.dialect.logs_tag_pushes or not update.ref.startswith(TAG)

@@ -81,3 +81,26 @@ async def test_a_webhook_names_the_pusher_of_its_own_commit_only(finder: PusherF
     finder.logins |= {update: push.login for update, push in read_webhook_pushers(delivery).items()}
     assert (await finder.find(MAIN, BAD, GOOD), finder.api.requests) == ("erin", 0)
     assert await finder.find(MAIN, GOOD, BAD) == "bob"
+
+
+@pytest.mark.parametrize(
+    ("pushes", "expected"),
+    [
+        ([("ada", [BAD, GOOD])], "ada"),
+        ([("ada", [GOOD]), ("ada", [BAD]), ("bob", [BAD, GOOD])], "bob"),
+        ([("ada", [GOOD]), ("ada", [BAD])], None),  # the push that restored the head is not listed yet
+        ([("ada", [GOOD, BAD])], None),
+        ([], None),
+    ],
+)
+async def test_a_timeline_names_the_pusher_only_if_its_last_push_ends_at_the_head(
+    pushes: list[tuple[str, list[str]]], expected: str | None
+) -> None:
+    entries = [
+        {"type": "pull_push", "user": {"login": login}, "body": json.dumps({"commit_ids": ids}, separators=(",", ":"))}
+        for login, ids in pushes
+    ]
+    entries.append({"type": "comment", "user": {"login": "eve"}, "body": f'{{"commit_ids":["{GOOD}"]}}'})
+    async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(200, json=entries))) as http:
+        api = GitHubApi(apply_kind(parse_host("https://forge.test", {}), "gitea"), None, http)
+        assert (await PusherFinder(api, "acme/app", {}).find_in_timeline(1, GOOD)).get("login") == expected

@@ -670,8 +670,8 @@ async def test_settings_that_use_a_former_name_are_listed_as_problems(
 async def test_releases_that_are_published_between_polls_may_fill_several_pages(
     harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("forge_queries", "releases"):
-        monkeypatch.setattr(f"coterie.forge.repositories.{module}.RECENT_ITEMS", 2)
+    for module in ("repositories.forge_queries", "events.releases"):
+        monkeypatch.setattr(f"coterie.forge.{module}.RECENT_ITEMS", 2)
     repo = github.state.repos["acme/app"]
     push(github, "refs/tags/v1", {CI: f"on: {{release: {{types: [published, deleted]}}}}\n{JOBS}"})
     repo.releases += [{"id": id_, "tag_name": "v1"} for id_ in (1, 2, 3)]
