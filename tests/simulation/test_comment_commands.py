@@ -94,13 +94,13 @@ async def _poll_concurrently(world: CommentWorld, patch: pytest.MonkeyPatch) -> 
     await trio.sleep(POLL_INTERVAL_S)
     readers, both_have_read, observe = set[str](), trio.Event(), Node.observe
 
-    async def observe_together(peer, transitions, *arguments):
+    async def observe_together(node, transitions, *arguments):
         if transitions[0].subject.startswith("comment/"):
-            readers.add(peer.replica.me)
+            readers.add(node.me)
             if len(readers) == 2:
                 both_have_read.set()
             await both_have_read.wait()
-        return await observe(peer, transitions, *arguments)
+        return await observe(node, transitions, *arguments)
 
     patch.setattr(Node, "observe", observe_together)
     world.comment()

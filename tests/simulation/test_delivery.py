@@ -6,6 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -138,9 +139,9 @@ def test_a_returning_member_does_not_deploy_the_newest_push_again() -> None:
     assert list_started(simulate(_return_with_an_old_cursor, "production"), "deploy") == ["v1", "v2"]
 
 
-async def _send_webhooks_to_all(world: World) -> None:
+async def _send_webhooks_to_all(world: World, pushes: int = 3) -> None:
     world.forge.on_change = world.deliver_to_all
-    for _ in range(3):
+    for _ in range(pushes):
         world.forge.push()
         await trio.sleep(5)
     await world.settle()
@@ -686,7 +687,7 @@ def test_without_the_place_of_the_followed_run_an_earlier_commit_is_deployed_las
 def test_without_the_wait_for_confirmation_two_runs_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ConfirmationGate, "holds", lambda *_: False)
     with pytest.raises(CheckFailed, match="a second run of an event started"):
-        simulate(_send_webhooks_to_all, "ci")
+        simulate(partial(_send_webhooks_to_all, pushes=30), "ci")  # only some pairs of runs are claimed in time
 
 
 def test_without_confirmation_the_same_trigger_deploys_twice(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
-from coterie.node.peer import running_tasks
+from coterie.cluster.runs.plan_reader import StoredPlans
 from coterie.node.peer.running_tasks import RunningTasks
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.clock.ops import RunId
@@ -221,7 +221,7 @@ def test_an_approval_that_counts_runs_although_the_poller_has_seen_the_rejection
 @pytest.mark.parametrize(
     ("scene", "owner", "name"),
     [
-        (_heal_after_the_claim, running_tasks, "find_rejection"),
+        (_heal_after_the_claim, StoredPlans, "find_rejection"),
         (_heal_during_the_preparation, RunningTasks, "stop_refused"),
     ],
 )

@@ -115,7 +115,9 @@ class Start:
     reasons: tuple[str, ...]
 
 
-def simulate_runs(members: Sequence[Member], holder: str = "", labels: tuple[str, ...] = ()) -> list[Start]:
+def simulate_runs(
+    members: Sequence[Member], holder: str = "", labels: tuple[str, ...] = (), count: int = 6
+) -> list[Start]:
     """Submit single jobs, one after the other. If `holder` is set, they read a large blob that no other machine has."""
     swarm, starts = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0)), members), list[Start]()
 
@@ -124,7 +126,7 @@ def simulate_runs(members: Sequence[Member], holder: str = "", labels: tuple[str
         if holder:
             op = replace(op, large_inputs=(LargeInput(swarm.blob(holder, b"cache"), GIB),))
         await swarm.until(START_S)
-        for number in range(6):
+        for number in range(count):
             submitted_s = swarm.medium.now()
             swarm.submit("founder", op)
             await swarm.until(submitted_s + 5)
@@ -166,6 +168,7 @@ def test_only_candidate_does_not_wait_because_of_a_large_input() -> None:
     ],
 )
 def test_claim_records_why_a_nearer_machine_was_passed_over(other: Member, expected: str) -> None:
-    starts = simulate_runs([Member("founder", machine=make_machine(8, 8)), other], labels=("cpu-2",))
+    # The ranking depends on the run's ID, so it takes many runs for each machine to be the nearest in one.
+    starts = simulate_runs([Member("founder", machine=make_machine(8, 8)), other], labels=("cpu-2",), count=20)
     assert {start.reasons for start in starts} == {(), (expected,)}
     assert max(start.waited_s for start in starts) < 0.5

@@ -253,15 +253,15 @@ async def test_a_job_that_pauses_while_another_is_being_listed_is_listed_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     async with pause_job(tmp_path) as machine:
-        peer, late_jobs = machine.paused_jobs.peer, [FakeJob()]
-        write_notes = peer.node.write_notes
+        node, late_jobs = machine.paused_jobs.node, [FakeJob()]
+        write_notes = node.write_notes
 
         async def write_then_pause(topic: str, notes: dict[str, str]) -> None:
             await write_notes(topic, notes)
             if late_jobs:
                 machine.paused_jobs.add(machine.task, late_jobs.pop())
 
-        monkeypatch.setattr(peer.node, "write_notes", write_then_pause)
+        monkeypatch.setattr(node, "write_notes", write_then_pause)
         machine.paused_jobs.add(machine.task, FakeJob())
         await trio.testing.wait_all_tasks_blocked()
         await trio.sleep(0.01)

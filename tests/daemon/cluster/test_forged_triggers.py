@@ -48,7 +48,7 @@ async def test_only_a_pollers_run_can_take_the_place_of_an_event(
         op = replace(get_op(member.harness, first), trigger_key=TRIGGER)
         await member.harness.service.peer.node.submit(op)
     async with team.start(ADMIN) as admin:
-        workflows = SimpleNamespace(starter=admin.harness.service, _build_trigger_key=lambda *_: TRIGGER)
+        workflows = SimpleNamespace(starter=admin.harness.service.peer, _build_trigger_key=lambda *_: TRIGGER)
         has_run = CommitWorkflows._has_run(workflows, "ci.yml", None)
     polled = run_of(team.history.write(ADMIN, replace(op, forge_order=ForgeOrder())))
     async with team.start(WORKER) as worker:

@@ -244,7 +244,9 @@ class ModelForge:
                 }
             case ["branches" | "rules" | "branch_protections" | "teams", *_]:
                 return []
-            case ["users", _]:
+            case ["issues", _, "timeline"]:
+                return []
+            case ["users", _] | ["repos", "bob", "app", *_]:  # the fork is private
                 return None
             case _:
                 raise AssertionError(f"the model forge does not serve {path}")

@@ -5,7 +5,7 @@ import sys
 
 SCRIPT = """
 import socket, sys, types
-from coterie.actions.sandbox.processes import network_helper
+from coterie.actions.sandbox.network import network_helper
 
 sys.meta_path.clear()
 with socket.create_server(("127.0.0.1", 0)) as server:

@@ -344,8 +344,8 @@ async def test_the_forge_stays_disabled_while_a_poller_may_not_know_of_the_undo(
     monkeypatch.setattr(handover, "ACKNOWLEDGE_S_MAX", 0)
     [repository] = world.harness.replica.coterie.repositories
 
-    async def acknowledge_older_modes(peer, repository_id):
-        await update_notes(peer.node, build_topic(repository_id, handover.ACKNOWLEDGED), {peer.replica.me: "older"})
+    async def acknowledge_older_modes(node, repository_id):
+        await update_notes(node, build_topic(repository_id, handover.ACKNOWLEDGED), {node.me: "older"})
 
     monkeypatch.setattr(handover, "acknowledge_modes", acknowledge_older_modes)
     with pytest.raises(TryLater, match="may still start them"):
