@@ -6,8 +6,10 @@ import sqlite3
 import subprocess
 import sys
 import tarfile
-from contextlib import closing
+from contextlib import ExitStack, closing
+from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -38,23 +40,45 @@ def format_release_id(path):
     return path.name.removesuffix(".tgz")
 
 
-first_format = pytest.mark.parametrize("stored", FIRST_FORMAT, ids=format_release_id, indirect=True)
-second_format = pytest.mark.parametrize("stored", SECOND_FORMAT, ids=format_release_id, indirect=True)
-third_format = pytest.mark.parametrize("stored", THIRD_FORMAT, ids=format_release_id, indirect=True)
-fourth_format = pytest.mark.parametrize("stored", FOURTH_FORMAT, ids=format_release_id, indirect=True)
+def releases(paths):
+    return pytest.mark.parametrize("release", paths, ids=format_release_id)
 
 
-@pytest.fixture(params=RELEASES, ids=format_release_id)
-def stored(request, tmp_path):
-    """The unpacked data: peers `a` and `b`, the source tree `src`, and `home/state` with a local run."""
-    with tarfile.open(request.param) as archive:
+class Coterie(NamedTuple):
+    """The two running daemons of a release's data."""
+
+    directory: Path
+    a: DaemonProcess
+    b: DaemonProcess
+
+
+@pytest.fixture(scope="module")
+def open_coterie(tmp_path_factory):
+    """Start the daemons of each release once. The tests add runs, but none changes what another reads."""
+
+    @cache
+    def start(release):
+        directory = unpack(release, tmp_path_factory.mktemp("stored"))
+        a, b = (DaemonProcess(directory / name, settings=OFFLINE_SETTINGS) for name in "ab")
+        stack.enter_context(kill_on_exit(a, b))
+        for daemon in (a.start(), b.start()):
+            daemon.wait_until_ready()
+        return Coterie(directory, a, b)
+
+    with ExitStack() as stack:
+        yield start
+
+
+def unpack(release, directory):
+    """Unpack the data: peers `a` and `b`, the source tree `src`, and `home/state` with a local run."""
+    with tarfile.open(release) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # missing in Debian 12's Python 3.11.2
-        archive.extractall(tmp_path)
+        archive.extractall(directory)
     for peer in "ab":
-        clear_addresses(tmp_path / peer / "coterie.db")
-    for watch_list in tmp_path.glob("*/*repositories.json"):  # contains absolute paths
-        watch_list.write_text(watch_list.read_text().replace(ORIGINAL_DIR, str(tmp_path)))
-    return tmp_path
+        clear_addresses(directory / peer / "coterie.db")
+    for watch_list in directory.glob("*/*repositories.json"):  # contains absolute paths
+        watch_list.write_text(watch_list.read_text().replace(ORIGINAL_DIR, str(directory)))
+    return directory
 
 
 def clear_addresses(store):
@@ -65,146 +89,129 @@ def clear_addresses(store):
         database.execute("DELETE FROM note WHERE key = 'tcp-port'")
 
 
-def test_runs_logs_secrets_and_members_are_preserved(stored):
-    a, b = (
-        DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS),
-        DaemonProcess(stored / "b", settings=OFFLINE_SETTINGS),
-    )
-    with kill_on_exit(a, b):
-        a.start().wait_until_ready()
-        b.start().wait_until_ready()
-        runs = {run["workflow"]: run["run"] for run in a.client.runs(50)["runs"]}
-        assert output_contains(a, "success", "workflow", "status", runs["kept"])
-        assert output_contains(b, "success", "workflow", "status", runs["kept"])
-        assert output_contains(a, "cell 2", "workflow", "logs", runs["kept"])
-        assert output_contains(a, "out", "workflow", "artifacts", runs["kept"])
-        assert output_contains(a, "a.py", "workflow", "status", runs["fails"])
-        assert output_contains(a, "kept", "workflow", "registered")
-        assert output_contains(a, "TOKEN", "secret", "list")
-        assert output_contains(a, "REGION", "variable", "list")
-        assert len(a.client.members()["members"]) == 2
-        assert output_contains(a, "bob", "peer", "list")
-        new_run = a.submit(stored / "src/fails.yml")
-        assert a.wait_until_finished(new_run)["status"] == "failure"
-        a.assert_store_valid()
-        b.assert_store_valid()
+@releases(RELEASES)
+def test_runs_logs_secrets_and_members_are_preserved(release, open_coterie):
+    stored, a, b = open_coterie(release)
+    runs = {run["workflow"]: run["run"] for run in a.client.runs(50)["runs"]}
+    assert output_contains(a, "success", "workflow", "status", runs["kept"])
+    assert output_contains(b, "success", "workflow", "status", runs["kept"])
+    assert output_contains(a, "cell 2", "workflow", "logs", runs["kept"])
+    assert output_contains(a, "out", "workflow", "artifacts", runs["kept"])
+    assert output_contains(a, "a.py", "workflow", "status", runs["fails"])
+    assert output_contains(a, "kept", "workflow", "registered")
+    assert output_contains(a, "TOKEN", "secret", "list")
+    assert output_contains(a, "REGION", "variable", "list")
+    assert len(a.client.members()["members"]) == 2
+    assert output_contains(a, "bob", "peer", "list")
+    new_run = a.submit(stored / "src/fails.yml")
+    assert a.wait_until_finished(new_run)["status"] == "failure"
+    a.assert_store_valid()
+    b.assert_store_valid()
 
 
-@second_format
-def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
-    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
-    with kill_on_exit(a):
-        a.start().wait_until_ready()
-        secrets = [secret for secret in query(a, "secret list")["values"] if not secret["is_shared"]]
-        assert {(secret["name"], secret["repository"], secret["environment"]) for secret in secrets} == {
-            ("TOKEN", "", ""),
-            ("BOUND", "github.com/acme/app", ""),
-            ("DEPLOY", "", "production"),
-        }
+@releases(SECOND_FORMAT)
+def test_secrets_environments_repositories_and_tasks_are_preserved(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    secrets = [secret for secret in query(a, "secret list")["values"] if not secret["is_shared"]]
+    assert {(secret["name"], secret["repository"], secret["environment"]) for secret in secrets} == {
+        ("TOKEN", "", ""),
+        ("BOUND", "github.com/acme/app", ""),
+        ("DEPLOY", "", "production"),
+    }
 
-        [rules] = query(a, "environment list")["environments"]
-        assert (rules["name"], rules["branches"]) == ("production", ["main"])
-        assert rules["approvers"] == [a.client.status()["peer"]]
+    [rules] = query(a, "environment list")["environments"]
+    assert (rules["name"], rules["branches"]) == ("production", ["main"])
+    assert rules["approvers"] == [a.client.status()["peer"]]
 
-        repositories = query(a, "repository list")["repositories"]
-        [repository] = [each for each in repositories if each["mode"] == "watched" and each["directory"]]
-        assert Path(repository["directory"]).resolve() == (stored / "watched.git").resolve()
-        assert (repository["refs"], repository["problem"]) == (1, "")
+    repositories = query(a, "repository list")["repositories"]
+    [repository] = [each for each in repositories if each["mode"] == "watched" and each["directory"]]
+    assert Path(repository["directory"]).resolve() == (stored / "watched.git").resolve()
+    assert (repository["refs"], repository["problem"]) == (1, "")
 
-        finished_task = query(a, "task show done-task")
-        assert (finished_task["status"], finished_task["output"]) == ("success", {"twice": 4})
-        queued_task = query(a, "task next --wait 20 --tag later --lease 60")["task"]
-        assert (queued_task["name"], queued_task["input"]) == ("open-task", {"n": 1})
+    finished_task = query(a, "task show done-task")
+    assert (finished_task["status"], finished_task["output"]) == ("success", {"twice": 4})
+    queued_task = query(a, "task next --wait 20 --tag later --lease 60")["task"]
+    assert (queued_task["name"], queued_task["input"]) == ("open-task", {"n": 1})
 
 
-@second_format
-def test_run_waiting_for_approval_succeeds_with_its_environment_secret(stored):
-    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
-    with kill_on_exit(a):
-        a.start().wait_until_ready()
-        [gated] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "gated"]
-        # A daemon that has just started asks the client to retry.
-        approval = until(lambda: a.run_command("approve", gated), lambda result: result.code != os.EX_TEMPFAIL, 30)
-        assert approval.code == 0, approval.stderr
-        assert a.wait_until_finished(gated, 60)["status"] == "success"  # its only step checks the value of the secret
+@releases(SECOND_FORMAT)
+def test_run_waiting_for_approval_succeeds_with_its_environment_secret(release, open_coterie):
+    _, a, _ = open_coterie(release)
+    [gated] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "gated"]
+    # A daemon that has just started asks the client to retry.
+    approval = until(lambda: a.run_command("approve", gated), lambda result: result.code != os.EX_TEMPFAIL, 30)
+    assert approval.code == 0, approval.stderr
+    assert a.wait_until_finished(gated, 60)["status"] == "success"  # its only step checks the value of the secret
 
 
-@third_format
-def test_final_results_voters_and_shared_secrets_are_preserved(stored):
-    a, b = (DaemonProcess(stored / name, settings=OFFLINE_SETTINGS) for name in "ab")
-    with kill_on_exit(a, b):
-        a.start().wait_until_ready()
-        b.start().wait_until_ready()
-        *_, shipment = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"]
-        status = query(a, f"workflow status {shipment}")
-        assert (status["status"], status["finality"]) == ("success", "final")
-        assert output_contains(a, "number 1 fence", "workflow", "logs", shipment)
-        for daemon in (a, b):
-            voters = query(daemon, "voters list")
-            assert voters["named"]
-            assert [voter["peer"] for voter in voters["voters"]] == [a.client.status()["peer"]]
-            secrets = query(daemon, "secret list")["values"]
-            assert [secret["name"] for secret in secrets if secret["is_shared"]] == ["SHARED"]
+@releases(THIRD_FORMAT)
+def test_final_results_voters_and_shared_secrets_are_preserved(release, open_coterie):
+    _, a, b = open_coterie(release)
+    *_, shipment = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"]
+    status = query(a, f"workflow status {shipment}")
+    assert (status["status"], status["finality"]) == ("success", "final")
+    assert output_contains(a, "number 1 fence", "workflow", "logs", shipment)
+    for daemon in (a, b):
+        voters = query(daemon, "voters list")
+        assert voters["named"]
+        assert [voter["peer"] for voter in voters["voters"]] == [a.client.status()["peer"]]
+        secrets = query(daemon, "secret list")["values"]
+        assert [secret["name"] for secret in secrets if secret["is_shared"]] == ["SHARED"]
 
 
-@third_format
-def test_added_repository_keeps_its_secret_and_run_numbers(stored):
+@releases(THIRD_FORMAT)
+def test_added_repository_keeps_its_secret_and_run_numbers(release, open_coterie):
     def list_shipments():
         return {run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"}
 
-    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
-    with kill_on_exit(a):
-        a.start().wait_until_ready()
-        old_runs = list_shipments()
-        git = ["git", "-C", stored / "shop", "-c", "user.name=x", "-c", "user.email=x@example.com"]
-        for arguments in (["commit", "--allow-empty", "-m", "next"], ["push", stored / "shop.git", "main"]):
-            subprocess.run([*git, *arguments], env=make_isolated_env(stored / "home"), capture_output=True, check=True)
-        [new_run] = until(lambda: list_shipments() - old_runs, bool, 90)
-        assert a.wait_until_finished(new_run, 60)["status"] == "success"  # its only step checks the value of the secret
-        number = 4 if (stored / "fourth-format").exists() else 2
-        assert output_contains(a, f"number {number} fence", "workflow", "logs", new_run)
+    stored, a, _ = open_coterie(release)
+    old_runs = list_shipments()
+    git = ["git", "-C", stored / "shop", "-c", "user.name=x", "-c", "user.email=x@example.com"]
+    for arguments in (["commit", "--allow-empty", "-m", "next"], ["push", stored / "shop.git", "main"]):
+        subprocess.run([*git, *arguments], env=make_isolated_env(stored / "home"), capture_output=True, check=True)
+    [new_run] = until(lambda: list_shipments() - old_runs, bool, 90)
+    assert a.wait_until_finished(new_run, 60)["status"] == "success"  # its only step checks the value of the secret
+    number = 4 if (stored / "fourth-format").exists() else 2
+    assert output_contains(a, f"number {number} fence", "workflow", "logs", new_run)
 
 
-@fourth_format
-def test_failed_tests_reused_results_deployments_and_issuer_keys_are_preserved(stored):
-    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
-    with kill_on_exit(a):
-        a.start().wait_until_ready()
-        checked = next(run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "checked")
-        assert output_contains(a, "kept_test", "workflow", "status", checked)
-        assert [job["reuse"] for job in query(a, f"workflow status {checked}")["jobs"]].count("reused") == 1
-        assert any(repository["reuses_results"] for repository in query(a, "repository list")["repositories"])
-        assert output_contains(a, "staging", "list", "--deployments", "--repository", "shop")
+@releases(FOURTH_FORMAT)
+def test_failed_tests_reused_results_deployments_and_issuer_keys_are_preserved(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    *_, checked, _ = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "checked"]  # the second
+    assert output_contains(a, "kept_test", "workflow", "status", checked)
+    assert [job["reuse"] for job in query(a, f"workflow status {checked}")["jobs"]].count("reused") == 1
+    assert any(repository["reuses_results"] for repository in query(a, "repository list")["repositories"])
+    assert output_contains(a, "staging", "list", "--deployments", "--repository", "shop")
 
-        export = until(
-            lambda: a.run_command("oidc", "--export", str(stored / "again")),
-            lambda result: result.code != os.EX_TEMPFAIL,
-            30,
-        )
-        assert export.code == 0, export.stderr
-        assert (stored / "again" / KEY_SET).read_bytes() == (stored / "public" / KEY_SET).read_bytes()
+    export = until(
+        lambda: a.run_command("oidc", "--export", str(stored / "again")),
+        lambda result: result.code != os.EX_TEMPFAIL,
+        30,
+    )
+    assert export.code == 0, export.stderr
+    assert (stored / "again" / KEY_SET).read_bytes() == (stored / "public" / KEY_SET).read_bytes()
 
 
-@first_format  # later releases already have a retention policy
-def test_old_files_are_retained_until_disk_free_is_run(stored):
-    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
-    with kill_on_exit(a):
-        a.start().wait_until_ready()
-        until(lambda: output_contains(a, "not subject to retention yet; run `coterie disk free`", "disk"), bool, 10)
-        assert a.run_command("disk", "free").code == 0
-        assert not output_contains(a, "not subject to retention yet", "disk")
+@releases(FIRST_FORMAT)  # later releases already have a retention policy
+def test_old_files_are_retained_until_disk_free_is_run(release, open_coterie):
+    _, a, _ = open_coterie(release)
+    until(lambda: output_contains(a, "not subject to retention yet; run `coterie disk free`", "disk"), bool, 10)
+    assert a.run_command("disk", "free").code == 0
+    assert not output_contains(a, "not subject to retention yet", "disk")
 
 
-def test_waiting_execution_resumes_after_a_signal(stored):
-    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
-    with kill_on_exit(a):
-        a.start().wait_until_ready()
-        [execution_id] = [execution["id"] for execution in a.client.executions(50)]
-        assert a.run_command("workflow", "signal", execution_id, "go").code == 0
-        until(lambda: a.client.execution(execution_id)["status"], lambda status: status == "completed", 30)
+@releases(RELEASES)
+def test_waiting_execution_resumes_after_a_signal(release, open_coterie):
+    _, a, _ = open_coterie(release)
+    [execution_id] = [execution["id"] for execution in a.client.executions(50)]
+    assert a.run_command("workflow", "signal", execution_id, "go").code == 0
+    until(lambda: a.client.execution(execution_id)["status"], lambda status: status == "completed", 30)
 
 
-def test_local_run_can_be_resumed(stored):
+@releases(RELEASES)
+def test_local_run_can_be_resumed(release, tmp_path):
+    stored = unpack(release, tmp_path)
     [journal] = stored.glob("home/state/coterie/local/*/run.jsonl")
     journal.write_text(journal.read_text().replace(ORIGINAL_DIR, str(stored)))  # the journal contains absolute paths
     command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "--resume", "last"]

@@ -56,7 +56,7 @@ def test_the_daemon_runs_a_workflow_without_a_feature(left_out: str, tmp_path: P
     with kill_on_exit(installation.daemon):
         installation.daemon.start().wait_until_ready()
         installation.run("submit", tmp_path / "ci.yml", "--no-source", "--watch")
-        assert "it ran" in installation.run("logs", "last")
+        assert "it ran" in installation.daemon.run_command("logs", "last").stdout
         assert installation.daemon.client.get("/v1/checks")["checks"]
 
 
