@@ -130,7 +130,6 @@ def build_services(
         settings=settings,
         reloader=reloader,
         node=node,
-        key=key,
         blobs=components.blobs,
         blob_fetcher=blob_fetcher,
         streams=network.streams,

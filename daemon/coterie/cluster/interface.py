@@ -54,8 +54,44 @@ class Environments(Protocol):
         ...
 
 
-class Daemon(Protocol):
-    """The core service behind the API. Runs are identified by ID or unique ID prefix. Errors are UserErrors."""
+class RunReader(Protocol):
+    """The part of the daemon that features may read. Runs are identified by ID or unique ID prefix."""
+
+    def list_runs(self, limit: int) -> tuple[RunView, ...]:
+        """Return up to `limit` runs, newest first."""
+        ...
+
+    def run(self, prefix: str) -> RunView:
+        """Return a run. May raise NotFound."""
+        ...
+
+    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
+        """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
+        ...
+
+    def render_metrics(self) -> bytes:
+        """Return the daemon's metrics in the Prometheus text format."""
+        ...
+
+    def watch_changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
+        """Watch for changes. The iterator yields the ID of a changed run, or None for any other change.
+
+        Repeated changes are coalesced for a slow reader, but the latest change is never lost.
+        """
+        ...
+
+    def open_log(
+        self, prefix: str, job: str, attempt: int | None, offset: int, follow: bool
+    ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Stream a job's log from any peer that has it. May raise NotFound.
+
+        If `attempt` is None, use the effective attempt, which is the one that determines the job's result.
+        """
+        ...
+
+
+class Daemon(RunReader, Protocol):
+    """The core service behind the API. Errors are UserErrors."""
 
     @property
     def isolation(self) -> IsolationView | None:
@@ -80,18 +116,6 @@ class Daemon(Protocol):
 
     def get_clock(self) -> ClockView:
         """Return the heads, frontier and digest of this peer's clock."""
-        ...
-
-    def list_runs(self, limit: int) -> tuple[RunView, ...]:
-        """Return up to `limit` runs, newest first."""
-        ...
-
-    def run(self, prefix: str) -> RunView:
-        """Return a run. May raise NotFound."""
-        ...
-
-    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
-        """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
         ...
 
     async def wait_for_copy(self, prefix: str) -> CopiesView:
@@ -141,26 +165,6 @@ class Daemon(Protocol):
     @property
     def environments(self) -> Environments:
         """The environment protection rules that are stored on this machine."""
-        ...
-
-    def render_metrics(self) -> bytes:
-        """Return the daemon's metrics in the Prometheus text format."""
-        ...
-
-    def watch_changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
-        """Watch for changes. The iterator yields the ID of a changed run, or None for any other change.
-
-        Repeated changes are coalesced for a slow reader, but the latest change is never lost.
-        """
-        ...
-
-    def open_log(
-        self, prefix: str, job: str, attempt: int | None, offset: int, follow: bool
-    ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Stream a job's log from any peer that has it. May raise NotFound.
-
-        If `attempt` is None, use the effective attempt, which is the one that determines the job's result.
-        """
         ...
 
     def stop(self) -> None:

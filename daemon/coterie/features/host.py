@@ -8,7 +8,7 @@ from prometheus_client.registry import Collector
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
-from coterie.cluster.interface import Daemon
+from coterie.cluster.interface import RunReader
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.links import RunLinks
@@ -31,7 +31,6 @@ from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.settings.model import ModelT
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
-from coterie_protocols.identity import SigningKey
 
 
 @dataclass(slots=True, kw_only=True)
@@ -60,7 +59,6 @@ class FeatureHost:
 
     # The node
     node: Node
-    key: SigningKey
     blobs: Blobs
     blob_fetcher: BlobFetcher
     streams: MemberStreams
@@ -68,7 +66,7 @@ class FeatureHost:
     inventory: Inventory
 
     # Runs
-    daemon: Daemon
+    daemon: RunReader
     overview: OverviewQueries
     submitter: Submitter
     reruns: RerunPlanner

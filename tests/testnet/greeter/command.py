@@ -8,7 +8,7 @@ from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.output import print_json, print_text
 
 
-@click.command("greet")
+@click.command("greet", epilog="Example:  coterie greet Ada")
 @daemon_options
 @click.argument("name")
 def greet(socket: Path | None, as_json: bool, name: str) -> None:

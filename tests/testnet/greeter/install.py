@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from coterie.api.routing import DASHBOARD
 from coterie.features.host import FeatureHost
 
 from .settings import GreeterSettings
@@ -13,7 +14,7 @@ class GreetingView:
 
 
 def install(host: FeatureHost) -> None:
-    @host.extensions.routes.get("/v1/greeting")
+    @host.extensions.routes.get("/v1/greeting", DASHBOARD)
     async def greet(name: str) -> GreetingView:
         """Greet someone in the name of the coterie."""
         greeting = host.read_settings(GreeterSettings).greeting
