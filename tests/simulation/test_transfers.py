@@ -39,6 +39,7 @@ def simulate(
     job_s: float = 1.0,
     *,
     is_cache: bool = False,
+    until_s: float = 200,
 ) -> Swarm:
     """Submit jobs that read a large blob of the founder, and run until each has been started exactly once."""
     swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=job_s, sigma=0.0, longest_s=job_s)), members, faults)
@@ -48,7 +49,7 @@ def simulate(
         op = replace(independent_submit(swarm.blob("founder"), 1), tasks=tasks, source=None if is_cache else blob)
         await swarm.until(START_S)
         swarm.submit("founder", replace(op, large_inputs=(LargeInput(blob, len(TREE)),)))
-        while len(swarm.journal.attempts) < jobs and swarm.medium.now() < 200:
+        while len(swarm.journal.attempts) < jobs and swarm.medium.now() < until_s:
             await swarm.until(swarm.medium.now() + 1)
         await swarm.until(swarm.medium.now() + 3)
 
@@ -119,11 +120,12 @@ def test_copies_are_shared_even_if_the_first_member_fails() -> None:
 def test_members_do_not_wait_for_a_congested_neighbor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(BlobDownload, "count_missing_bytes", lambda self: len(TREE) - self.position)  # a chunk list
     members = [Member("founder", slots=0), Member("a", slots=1), Member("b", slots=1)]
-    swarm = simulate(members, [slow_link("founder")])
+    # With a job for each member, the result does not depend on which of them is nearer to a job.
+    swarm = simulate(members, [slow_link("founder")], jobs=2)
     assert count_copies(swarm, sender="founder") < 1.05
     first = max("ab", key=lambda name: swarm.medium.served_bytes["founder", name])
     congested = Slow(first, 0.0, 0.0, inf, bytes_per_s=len(TREE) / (8 * COPY_S))
-    [(machine, waited_s)] = list_starts(simulate(members, [slow_link("founder"), congested]))
+    [(machine, waited_s), _] = list_starts(simulate(members, [slow_link("founder"), congested], jobs=2, until_s=300))
     assert machine != first
     assert waited_s < 2 * COPY_S
 

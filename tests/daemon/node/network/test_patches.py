@@ -24,7 +24,7 @@ def modules():
     return {
         ".".join(("coterie", *path.parts)): ast.parse(source)
         for path, source in sources.items()
-        if path.parts[0] == "network" or re.search(rf"(from|import) ({'|'.join(LIBRARIES)})\b", source)
+        if path.is_relative_to("node/network") or re.search(rf"(from|import) ({'|'.join(LIBRARIES)})\b", source)
     }
 
 
