@@ -38,7 +38,7 @@ NIGHTLY_REQUEST = SubmitRequest(
     NIGHTLY,
     "",
     git=RunMetadata(sha="1" * 40, ref="refs/heads/main", ref_name="main", repository="acme/app", actor="ada"),
-    secrets={"TOKEN": "hush"},
+    secrets={"TOKEN": "hush-hush"},
     variables={"PLACE": "here"},
 )
 FIVE_MINUTES_MS = 300_000
@@ -90,7 +90,7 @@ async def test_a_registered_workflow_runs_on_its_schedule(
         assert submission.git.sha == "1" * 40
         assert submission.variables == {"": {"PLACE": "here"}}
         assert submission.secrets
-        assert "hush" not in submission.secrets
+        assert "hush-hush" not in submission.secrets
         assert registry.list_registrations()[0].last_run == run.run
         await advance_time(harness, 1000)
         assert len(list_runs(harness)) == 1
