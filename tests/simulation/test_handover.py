@@ -38,7 +38,7 @@ def simulate(scene, *faults):
     world.run(run_scene)
 
 
-@pytest.mark.parametrize("seed", [97, 928003, *mark_nightly(range(10))])
+@pytest.mark.parametrize("seed", [97, 928003, 50005, *mark_nightly(range(10))])
 def test_the_handover_survives_random_faults(seed):
     simulate_handover(seed)
 

@@ -209,6 +209,8 @@ class ChangeRecorder:
                 unchanged = {
                     subject: state for subject, state in staged.items() if old.get(subject) == new.get(subject)
                 }
+                if unchanged != staged:  # the other member may have recorded an older state than this poll read
+                    self.repeat_at = -inf
                 await self._shared.observe(self.snapshot, unchanged)
             elif current != self.snapshot:
                 self.is_outdated = True
