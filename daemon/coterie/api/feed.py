@@ -7,7 +7,7 @@ from typing import Final
 import trio
 from pydantic_core import to_json
 
-from coterie.cluster.interface import RunReader
+from coterie.cluster.interface import RunViews
 from coterie.engine.service.service import ExecutionService
 
 COALESCE_S: Final = 0.25
@@ -17,7 +17,7 @@ PREAMBLE: Final = b"retry: 2000\n\n"
 
 @asynccontextmanager
 async def open_feed(
-    daemon: RunReader, executions: ExecutionService | None, is_visible: Callable[[str | None], bool] = lambda _: True
+    daemon: RunViews, executions: ExecutionService | None, is_visible: Callable[[str | None], bool] = lambda _: True
 ) -> AsyncGenerator[AsyncIterator[bytes]]:
     """Stream `changes` events.
 

@@ -54,7 +54,7 @@ class Environments(Protocol):
         ...
 
 
-class RunReader(Protocol):
+class RunViews(Protocol):
     """The part of the daemon that features may read. Runs are identified by ID or unique ID prefix."""
 
     def list_runs(self, limit: int) -> tuple[RunView, ...]:
@@ -90,7 +90,7 @@ class RunReader(Protocol):
         ...
 
 
-class Daemon(RunReader, Protocol):
+class Daemon(RunViews, Protocol):
     """The core service behind the API. Errors are UserErrors."""
 
     @property

@@ -8,7 +8,7 @@ from prometheus_client.registry import Collector
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
-from coterie.cluster.interface import RunReader
+from coterie.cluster.interface import RunViews
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.links import RunLinks
@@ -66,7 +66,7 @@ class FeatureHost:
     inventory: Inventory
 
     # Runs
-    daemon: RunReader
+    daemon: RunViews
     overview: OverviewQueries
     submitter: Submitter
     reruns: RerunPlanner

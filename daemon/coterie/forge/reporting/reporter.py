@@ -13,6 +13,7 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.cluster.interface import RunViews
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.views import JobStepsView
 from coterie.forge.client.api import GitHubApi
@@ -23,7 +24,7 @@ from coterie.forge.reporting.duties import FAILING, REPORTED_UNTIL, Duty, Electi
 from coterie.forge.reporting.reconciler import Reconciler, TrackedCommit
 from coterie.forge.reporting.reports import JobReport, strip_cause
 from coterie.forge.reporting.senders import CommitReport, ReportSender, ShownStatus
-from coterie.forge.reporting.wanted import RunViews, WantedStatuses, compute_wanted, get_ended_ms
+from coterie.forge.reporting.wanted import WantedStatuses, compute_wanted, get_ended_ms
 from coterie.node.interface import Node
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie.system.error_boundaries import InternalError, contain_errors

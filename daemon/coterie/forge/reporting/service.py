@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.cluster.interface import RunViews
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.forge.client.api import http_client
 from coterie.forge.client.write_budget import WriteBudgets
@@ -20,7 +21,6 @@ from coterie.forge.reporting.duties import Duty, OwnerDuty, RepositoryDuty
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.reporter import CommentUpdater, CommitReporter
 from coterie.forge.reporting.senders import ReportSender
-from coterie.forge.reporting.wanted import RunViews
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.node.interface import Node

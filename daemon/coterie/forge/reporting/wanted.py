@@ -3,11 +3,11 @@
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
 from math import inf
-from typing import Protocol
 
+from coterie.cluster.interface import RunViews
 from coterie.cluster.runs.fork_requests import is_withdrawn
 from coterie.cluster.runs.job_names import name_task
-from coterie.cluster.views import JobStepsView, JobView, RunView
+from coterie.cluster.views import JobView, RunView
 from coterie.forge.check_names import format_check_name
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import STATES, JobReport, build_reports, merge_reports
@@ -16,18 +16,6 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import OMISSIONS
 from coterie_protocols.scheduling.authority.approval import APPROVAL_JOB, is_fork_request
 from coterie_protocols.scheduling.runs.run import Run
-
-
-class RunViews(Protocol):
-    """The part of `DaemonService` that provides views of runs."""
-
-    def run(self, prefix: str) -> RunView:
-        """Return the view of a run."""
-        ...
-
-    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
-        """Return the steps of the run's finished jobs."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)

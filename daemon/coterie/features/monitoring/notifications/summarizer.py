@@ -11,7 +11,7 @@ import trio
 
 from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_decisive_failures
-from coterie.cluster.interface import RunReader
+from coterie.cluster.interface import RunViews
 from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
 from coterie.features.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
@@ -76,7 +76,7 @@ class RunDetails:
 class ChangeSummarizer:
     """A builder of summaries from the runs of `daemon`."""
 
-    daemon: RunReader
+    daemon: RunViews
     get_member_name: Callable[[PeerId], str]
     details: RunDetails | None = None
 

@@ -23,7 +23,7 @@ from coterie.api.problems import RequestRejected, format_validation_errors
 from coterie.api.responses import build_json_response
 from coterie.api.routing import LINK, READER, WRITER, Api, Audience, Route
 from coterie.api.streams import EVENT_STREAM, StreamResponse
-from coterie.cluster.interface import RunReader
+from coterie.cluster.interface import RunViews
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.requests import RerunRequest, TriggerRequest
 from coterie.cluster.runs.links import RunLinks
@@ -65,7 +65,7 @@ class Backend:
     """The services behind the routes."""
 
     replica: ReplicaQueries
-    daemon: RunReader
+    daemon: RunViews
     overview: OverviewQueries
     links: RunLinks
     registry: WorkflowRegistry
