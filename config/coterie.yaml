@@ -98,7 +98,7 @@ machine_cpus: null
 # The memory that all jobs together may reserve with labels such as memory-16gb. null: seven eighths of the
 # memory.
 machine_memory: null
-# When this machine takes no new jobs. Running jobs continue. See docs/machines.md.
+# When this machine takes no new jobs. Running jobs continue. See docs/guides/resources.md.
 pause:
   # Pause while the machine runs on battery.
   on_battery: false
@@ -106,8 +106,9 @@ pause:
   above_cpu_percent: null
   # Pause outside this range of local times, such as 19:00-07:00.
   outside_hours: null
-# Restricts which jobs this machine runs (docs/policy.md). An omitted key allows everything, and a key that is set
-# allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check FILE`.
+# Restricts which jobs this machine runs (docs/operation/policy.md). An omitted key allows everything, and a key
+# that is set allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check
+# FILE`.
 #   submitters: [ci-server, 12D3KooW…]      # members, by name or peer ID
 #   repositories: [github.com/acme/*]       # including the host; without a remote, use the directory name
 #   refs: [refs/heads/main, refs/tags/v*]   # branches and tags
@@ -160,8 +161,8 @@ shutdown: release
 # period, and SIGKILL at the end.
 grace_s: 10.0
 
-# Job isolation (docs/isolation.md). A workflow cannot weaken these settings. Each job's log shows the isolation
-# level.
+# Job isolation (docs/concepts/isolation.md). A workflow cannot weaken these settings. Each job's log shows the
+# isolation level.
 
 # How jobs are isolated from this machine.
 # auto: use the first of bwrap, landlock and host that works here. `coterie doctor` shows which level is used, and why
@@ -208,7 +209,7 @@ job_env: []
 # except in the strict sandbox.
 job_mirror_credentials: false
 # Whether sandboxed jobs without a `gpu` label can open /dev/dri, for video encoding or rendering. See
-# docs/machines.md.
+# docs/guides/resources.md.
 job_graphics: true
 # The tool cache, in which setup actions such as ruby/setup-ruby look for TOOL/VERSION/ARCH. Sandboxed jobs cannot
 # modify it. null: $RUNNER_TOOL_CACHE, or else `tools` in the data directory. /opt/hostedtoolcache is also searched.
@@ -231,9 +232,9 @@ job_files: 65536
 
 # Container engine for job containers, service containers and container actions: podman, docker, none, or auto (the
 # first engine that responds). If an engine is available at startup, this machine gets the label `containers`. With
-# Podman, a sandboxed job runs them inside its sandbox if possible; see docs/containers.md. Otherwise, its containers
-# are unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still become root
-# with a specially crafted image.
+# Podman, a sandboxed job runs them inside its sandbox if possible; see docs/guides/docker.md. Otherwise, its
+# containers are unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still
+# become root with a specially crafted image.
 container_engine: auto
 # Whether the images of sandboxed jobs are pulled with this user's registry logins (`docker login`). Trusted jobs
 # can then read every image that the user can. Jobs from forks and Dependabot never get the logins.
@@ -261,9 +262,9 @@ blob_readers: []
 # `github` takes precedence if it is set. Otherwise, github.com, codeberg.org and gitea.com get at least 15 seconds.
 repository_interval_s: 5.0
 
-# Integration with GitHub, Gitea and Forgejo (docs/repositories.md). One machine polls for the whole coterie.
-# A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from GH_TOKEN or
-# `gh auth token`. It is stored only by `coterie repository add --with-token`.
+# Integration with GitHub, Gitea and Forgejo (docs/guides/repositories.md). One machine polls for the whole
+# coterie. A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from
+# GH_TOKEN or `gh auth token`. It is stored only by `coterie repository add --with-token`.
 #   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
 #   interval_s: 60                                 # seconds between polls
 #   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for
@@ -296,9 +297,9 @@ github: {}
 inbox_max: 1024
 # Maximum size in bytes of a single blob (a stored file, such as a source tree). Default: 2 GiB.
 blob_bytes_max: 2147483648
-# Retention of logs, artifacts, source trees and caches on this machine (docs/disk.md). Files of unfinished runs,
-# of registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie disk` shows the
-# usage.
+# Retention of logs, artifacts, source trees and caches on this machine (docs/operation/disk.md). Files of
+# unfinished runs, of registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie
+# disk` shows the usage.
 #   days: 30       # delete files this many days after their last use, and prune runs this long after they finished
 #   disk: 20%      # maximum total size, such as 50GiB, or a percentage of the free space plus the space that these
 #                  # files already use. Above the limit, the oldest and largest files are deleted first. Container
@@ -364,11 +365,11 @@ engine_keep_bytes: 4294967296
 # the OpenTelemetry SDK, which `make install` includes. An empty value disables the export.
 otel_endpoint: ""
 
-# Read-only links to single runs, for teammates who have no daemon (docs/notifications.md). Commit statuses and
-# notifications carry these links. One machine with this setting is enough for the whole coterie.
+# Read-only links to single runs, for teammates who have no daemon (docs/guides/notifications.md). Commit statuses
+# and notifications carry these links. One machine with this setting is enough for the whole coterie.
 #   url: https://ci.example.org  # the URL at which browsers reach `address`, usually through a reverse proxy with TLS
 #   address: 127.0.0.1:7413      # where this machine listens, with plain HTTP
-#   sign_in:                     # lets people sign in at `url` with an OAuth application (docs/sign-in.md)
+#   sign_in:                     # lets people sign in at `url` with an OAuth application (docs/guides/sign-in.md)
 #     forge: https://git.example.org
 #     client_id: 0f1e2d3c
 #     client_secret_file: /var/lib/coterie/oauth-secret
@@ -381,15 +382,15 @@ log_level: info
 # auto (colored output on a terminal, otherwise key=value lines), console or json
 log_format: auto
 
-# The web dashboard of `coterie dashboard` (docs/dashboard.md). Only users of this machine can reach it.
+# The web dashboard of `coterie dashboard` (docs/guides/dashboard.md). Only users of this machine can reach it.
 #   address: 127.0.0.1:7412   # if the port is in use, any free port is selected
 #   enabled: true             # serve the dashboard from startup. Default: only after `coterie dashboard` has been run
 #   hosts: [ci.example.com]   # hostnames under which a reverse proxy on this machine forwards requests to the
 #                             # dashboard
 dashboard: {}
 
-# TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is
-# set.
+# TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/operation/service.md). Disabled unless
+# `address` is set.
 #   address: 127.0.0.1:9411                  # metrics are served at /metrics
 #   token_file: /etc/coterie/metrics.token   # token that Prometheus must send. Default: a generated metrics.token in
 #                                            # data_dir
@@ -402,8 +403,8 @@ metrics: {}
 pull_request_comments: auto
 
 # Targets to notify when a previously successful workflow fails, and when it succeeds again
-# (docs/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package Apprise.
-# The URLs are treated as secrets, and are shown only in abbreviated form.
+# (docs/guides/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package
+# Apprise. The URLs are treated as secrets, and are shown only in abbreviated form.
 #   - https://alerts.example.com/hook       # receives a JSON document
 #   - env:SLACK_URL                         # read the URL from this environment variable of the daemon
 #   - file:/etc/coterie/phone               # read the URL, such as ntfy://ntfy.example.com/on-call, from this file
@@ -412,7 +413,7 @@ pull_request_comments: auto
 notify: []
 
 # Dead man's switch: pings to an external monitoring service, which raises an alert when the pings stop
-# (docs/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
+# (docs/guides/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
 #   coterie: https://hc-ping.com/UUID           # pinged every minute, by one machine for the whole coterie
 #   schedules:                                  # pinged when a registered workflow starts, succeeds or fails
 #     nightly: https://hc-ping.com/UUID         # the key is the name that `coterie workflow registered` shows

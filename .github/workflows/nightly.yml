@@ -1,4 +1,4 @@
-# docs/contributing.md lists what the machine needs.
+# docs/contributing/tests.md lists what the machine needs.
 name: Nightly
 
 on:

@@ -1,4 +1,4 @@
-# Prometheus alerting rules, each with a suggested action. Load them with `rule_files`; see docs/service.md for the full
+# Prometheus alerting rules, each with a suggested action. Load them with `rule_files`; see docs/operation/service.md for the full
 # configuration. The rules assume that the scrape job is named `coterie`.
 groups:
   - name: coterie

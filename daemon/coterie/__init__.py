@@ -1,6 +1,6 @@
 """The public Python API, including `WorkflowEngine`, `task`, `workflow` and `Client`.
 
-Modules are imported on first use. See docs/python.md for examples.
+Modules are imported on first use. See docs/guides/python.md for examples.
 """
 
 TYPE_CHECKING = False  # type checkers treat this as true; importing typing would dominate the import time

@@ -182,7 +182,7 @@ def report(name: str, times: Mapping[Event, Mapping[str, float]], reused: set[Ev
     reused_s = [times[event]["reuse"] for event in merges if event in reused]
     note = "a merge runs if the default branch lacks its cache"
     yield Figure(what=f"{name}: merges that ran no job", value=len(reused_s), unit=f"of {len(merges)}", note=note)
-    assert reused_s, "no merge was reused: see docs/reuse.md for the jobs that always run"
+    assert reused_s, "no merge was reused: see docs/concepts/reuse.md for the jobs that always run"
     yield Figure(what=f"{name}: slowest of those", value=max(reused_s), unit="s", goal=REUSED_MERGE_S_MAX)
 
 
@@ -218,7 +218,7 @@ def replay(project: Path, count: int) -> Iterator[Figure]:
 
 def measure(effort: Effort) -> Iterator[Figure]:
     if not (projects := os.environ.get("REPLAY_PROJECTS")):
-        sys.exit("set REPLAY_PROJECTS to the clones to replay: see docs/measuring.md")
+        sys.exit("set REPLAY_PROJECTS to the clones to replay: see docs/contributing/benchmarks.md")
     for project in projects.split(":"):
         yield from replay(Path(project).resolve(), PULL_REQUESTS[effort])
 

@@ -15,7 +15,9 @@ def find_data() -> Path:
     """Return the directory that CONFORMANCE_DIR names, or else the nearest `shared/conformance` above the checkout."""
     if configured := os.environ.get("CONFORMANCE_DIR"):
         if not Path(configured, "expressions").is_dir():
-            raise FileNotFoundError(f"CONFORMANCE_DIR={configured} has no conformance data; see docs/contributing.md")
+            raise FileNotFoundError(
+                f"CONFORMANCE_DIR={configured} has no conformance data; see docs/contributing/tests.md"
+            )
         return Path(configured).resolve()
     candidates = [parent / "shared" / "conformance" for parent in CHECKOUT.parents]
     return next(filter(Path.is_dir, candidates), candidates[0])
@@ -25,7 +27,7 @@ CONFORMANCE_DIR = find_data()
 
 needs_shared_data = pytest.mark.skipif(
     not CONFORMANCE_DIR.is_dir(),
-    reason="the conformance data was not found: set CONFORMANCE_DIR (see docs/contributing.md)",
+    reason="the conformance data was not found: set CONFORMANCE_DIR (see docs/contributing/tests.md)",
 )
 
 

@@ -1,4 +1,4 @@
-"""Runs a small self-checking workflow for each feature in the table of `docs/compatibility.md`.
+"""Runs a small self-checking workflow for each feature in the table of `docs/differences/features.md`.
 
 The first comment in each `features/*.yml` states GitHub's rule. Optional directives follow: `event:` (the trigger),
 `options:` (command-line options), `ends:` (statuses of jobs that do not succeed), `run:` (the status of the run),
@@ -18,7 +18,7 @@ from support.container_engine import require_container_engine
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-TABLE = ROOT / "docs/compatibility.md"
+TABLE = ROOT / "docs/differences/features.md"
 KEYS = "event|options|ends|run|hides|shows|needs|setting"
 FEATURES = {path.stem: path for path in sorted((HERE / "features").glob("*.yml"))}
 

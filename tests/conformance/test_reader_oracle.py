@@ -45,7 +45,7 @@ EMPTY_VECTOR_ERROR: Final = "does not contain any values"
 MISQUOTED_ERROR: Final = "Invalid runs-on group name"
 """GitHub closes the quotation of the name at the end of the message."""
 UNKNOWN_KEY_WARNING: Final = ": it is not recognized and has no effect"
-"""GitHub rejects an unknown key. Coterie warns about its first occurrence; see docs/compatibility.md."""
+"""GitHub rejects an unknown key. Coterie warns about its first occurrence; see docs/differences/features.md."""
 EXCLUDED_KEYS: Final = frozenset({"background", "wait", "wait-all", "cancel", "parallel", "permissions", "cache-mode"})
 """Keys that GitHub's parser rejects without a feature flag, and keys whose values Coterie ignores."""
 

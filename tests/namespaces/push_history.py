@@ -1,4 +1,4 @@
-"""Checks the guarantees for events of repositories (docs/finality.md) against the true order of pushes."""
+"""Checks the guarantees for events of repositories (docs/concepts/guarantees.md) against the true order of pushes."""
 
 import re
 from collections import Counter, defaultdict

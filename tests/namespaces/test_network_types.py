@@ -28,7 +28,7 @@ pytestmark = pytest.mark.daemons
 KINDS: Final = ("public", "cone", "symmetric", "port-443", "proxy", "ipv6")
 QUICK_PAIRS: Final = {("proxy", "ipv6")}
 RELAY_SETTINGS: Final = {"listen": ["/ip4/0.0.0.0/tcp/443", "/ip6/::/tcp/443"], "slots": 0}
-"""The settings in "Run a relay" in docs/network.md."""
+"""The settings in "Run a relay" in docs/operation/network.md."""
 DIRECT_PAIRS: Final = {("public", "public"), ("public", "cone"), ("public", "symmetric")}
 """The pairs that can connect without a relay."""
 ROOT: Final = Path(__file__).parents[2]
@@ -195,7 +195,7 @@ def test_the_recipe_lets_the_service_bind_port_443() -> None:
     require_tool("setpriv")
     unit = (ROOT / "systemd/coterie.service").read_text()
     assert not re.search("^(PrivateNetwork|NetworkNamespacePath|SocketBindDeny)=", unit, re.MULTILINE)
-    (setting,) = re.findall(r"echo (net\.\S+) \| sudo tee", (ROOT / "docs/network.md").read_text())
+    (setting,) = re.findall(r"echo (net\.\S+) \| sudo tee", (ROOT / "docs/operation/network.md").read_text())
     bind = "import socket; socket.socket().bind(('0.0.0.0', 443))"
     command = ("setpriv", "--bounding-set=-all", "--inh-caps=-all", "--no-new-privs", sys.executable, "-c", bind)
     with Lab() as lab:

@@ -43,7 +43,7 @@ class ReleasedCluster(ChaosCluster):
         subprocess.run([self._release.python, "-I", "-c", program, daemon.data_dir], check=True)
 
     def upgrade(self, node: Node) -> None:
-        """Follow docs/upgrading.md."""
+        """Follow docs/operation/upgrading.md."""
         assert not _is_upgraded(node)
         self._release.run("--socket", node.daemon.socket, "peer", "drain")
         assert node.daemon.stop().code == 0

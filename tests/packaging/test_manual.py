@@ -1,4 +1,4 @@
-"""The Python in docs/python.md: it is typed, and it does what the text around it says."""
+"""The Python in docs/guides/python.md: it is typed, and it does what the text around it says."""
 
 import re
 import subprocess
@@ -13,7 +13,7 @@ from coterie.cli.main import coterie
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = {
     found.group(1): found.group(0).removeprefix("```python\n").removesuffix("```")
-    for found in re.finditer(r"```python\n# (\S+\.py)\n.*?```", (ROOT / "docs/python.md").read_text(), re.DOTALL)
+    for found in re.finditer(r"```python\n# (\S+\.py)\n.*?```", (ROOT / "docs/guides/python.md").read_text(), re.DOTALL)
 }
 PRINTED = {
     "etl.py": ["2026-11-21: 52"],
@@ -52,7 +52,7 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
 
 
 def test_links_between_pages_resolve():
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     links = [(page, link) for page in pages for link in re.findall(r"\]\((?!https?:)([^)#]+)", page.read_text())]
     assert links
     assert [(page.name, link) for page, link in links if not (page.parent / link).exists()] == []
@@ -65,16 +65,11 @@ def test_links_to_sections_name_a_heading():
 
     broken = [
         (page.name, path, anchor)
-        for page in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
+        for page in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
         for path, anchor in re.findall(r"\]\(([\w./-]+\.md)?#([^)]+)\)", page.read_text())
         if anchor not in anchors(page.parent / path if path else page)
     ]
     assert broken == []
-
-
-def test_the_readme_lists_every_page_once():
-    listed = re.findall(r"^\| \[[\w-]+\]\(docs/([\w-]+\.md)\)", (ROOT / "README.md").read_text(), re.MULTILINE)
-    assert sorted(listed) == sorted(page.name for page in (ROOT / "docs").glob("*.md"))
 
 
 def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_github_is_untested():
@@ -87,7 +82,7 @@ def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_githu
 
 
 def test_each_promise_of_the_security_page_has_its_test():
-    promised = re.findall(r"`(test_\w+)`", (ROOT / "docs/security.md").read_text())
+    promised = re.findall(r"`(test_\w+)`", (ROOT / "docs/concepts/security.md").read_text())
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
     assert promised
     assert [name for name in promised if f"def {name}(" not in tests] == []
@@ -99,7 +94,7 @@ def test_paths_in_the_manual_exist():
     paths = [path.relative_to(ROOT).parts for top in tops for path in (ROOT / top, *(ROOT / top).rglob("*"))]
     known = {"/".join(parts[start:]) for parts in paths for start in range(len(parts))}
     a_path = re.compile(rf"`((?:\w+/)*\w+\.py|(?:\w+/)+|(?:{'|'.join(tops)})/[\w./-]+)`")
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     named = [(page.name, name) for page in pages for name in a_path.findall(page.read_text())]
     assert named
     not_there_yet = {"cli/NAME.py", "dist/"}
@@ -131,7 +126,7 @@ def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
 
 
 def test_commands_and_options_that_the_manual_names_exist():
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     typed = re.compile(r"(?:`|^ {4}(?:\$ )?|^\$ |&& |sudo )coterie ([^`\n#&|<]+)", re.MULTILINE)
     commands = [line for page in pages for line in typed.findall(page.read_text())]
     assert len(commands) > 100

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/service.md on a machine booted by systemd: `make service-test`.
+"""Runs the commands of docs/operation/service.md on a machine booted by systemd: `make service-test`.
 
 The test has its own PID and mount namespaces, so it leaves nothing behind however it ends.
 """
@@ -124,10 +124,10 @@ jobs:
 
 
 def read_manual_commands() -> dict[str, list[str]]:
-    """The commands in docs/service.md, by heading."""
+    """The commands in docs/operation/service.md, by heading."""
     commands: dict[str, list[str]] = {}
     heading = ""
-    for line in (ROOT / "docs" / "service.md").read_text(encoding="utf-8").splitlines():
+    for line in (ROOT / "docs/operation/service.md").read_text(encoding="utf-8").splitlines():
         if line.startswith("#"):
             heading = line.lstrip("# ")
         elif line.startswith("    "):

@@ -1,4 +1,4 @@
-"""The invariants of final results and protected jobs. The numbers are those of the guarantees in docs/finality.md."""
+"""The invariants of final results and protected jobs, numbered as in docs/concepts/guarantees.md."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

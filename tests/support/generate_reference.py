@@ -1,4 +1,4 @@
-"""Generates docs/reference.md from the signatures and docstrings of the public Python names.
+"""Generates docs/reference/python.md from the signatures and docstrings of the public Python names.
 
 Run it after changing them: `make generate`.
 """
@@ -17,11 +17,11 @@ from typing import Any
 import coterie
 import coterie.p2p
 
-TARGET = Path(__file__).parents[2] / "docs/reference.md"
+TARGET = Path(__file__).parents[2] / "docs/reference/python.md"
 HEADER = """# Python API reference
 
-For an introduction, see [Python workflows](python.md), [workers](workers.md) and the [compatibility layer](p2p.md).
-`tests/support/generate_reference.py` generates this page from the docstrings."""
+For an introduction, see [Python workflows](../guides/python.md), [workers](../guides/workers.md) and the [compatibility
+layer](../guides/p2p.md). `tests/support/generate_reference.py` generates this page from the docstrings."""
 LINE_CHARS_MAX = 110
 
 

@@ -1,4 +1,4 @@
-"""Each recovery in docs/troubleshooting.md, done by running only the commands that Coterie prints."""
+"""Each recovery in docs/operation/troubleshooting.md, done by running only the commands that Coterie prints."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Compatibility layer that implements the APIs of earlier libraries on top of Coterie. See docs/p2p.md.
+"""Compatibility layer that implements the APIs of earlier libraries on top of Coterie. See docs/guides/p2p.md.
 
 Scheduling, clock and execution logic is delegated to the rest of Coterie. Modules are imported on first use.
 """

@@ -170,10 +170,11 @@ class CoreSettings(SettingsModel, defer_build=True):
     """The memory that all jobs together may reserve with labels such as memory-16gb. null: seven eighths of the
     memory."""
     pause: Annotated[PauseSetting, Live.CAPACITY] = PauseConfig()
-    """When this machine takes no new jobs. Running jobs continue. See docs/machines.md."""
+    """When this machine takes no new jobs. Running jobs continue. See docs/guides/resources.md."""
     policy: Annotated[PolicySetting, Live.OFFER, RestartFor("allow")] = PolicyConfig()
-    """Restricts which jobs this machine runs (docs/policy.md). An omitted key allows everything, and a key that is set
-    allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check FILE`.
+    """Restricts which jobs this machine runs (docs/operation/policy.md). An omitted key allows everything, and a key
+    that is set allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check
+    FILE`.
       submitters: [ci-server, 12D3KooW…]      # members, by name or peer ID
       repositories: [github.com/acme/*]       # including the host; without a remote, use the directory name
       refs: [refs/heads/main, refs/tags/v*]   # branches and tags
@@ -225,8 +226,8 @@ class CoreSettings(SettingsModel, defer_build=True):
     """Grace period in seconds for stopping a step. The step receives SIGINT first, SIGTERM after three quarters of the
     period, and SIGKILL at the end."""
 
-    # Job isolation (docs/isolation.md). A workflow cannot weaken these settings. Each job's log shows the isolation
-    # level.
+    # Job isolation (docs/concepts/isolation.md). A workflow cannot weaken these settings. Each job's log shows the
+    # isolation level.
 
     isolation: Annotated[Literal["auto", "walled", "bwrap", "landlock", "host"], LOCAL_RUNS] = "auto"
     """How jobs are isolated from this machine.
@@ -274,7 +275,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     except in the strict sandbox."""
     job_graphics: Annotated[bool, Live.NEXT_JOB] = True
     """Whether sandboxed jobs without a `gpu` label can open /dev/dri, for video encoding or rendering. See
-    docs/machines.md."""
+    docs/guides/resources.md."""
     job_tool_cache: Annotated[AbsolutePath | None, LOCAL_RUNS] = None
     """The tool cache, in which setup actions such as ruby/setup-ruby look for TOOL/VERSION/ARCH. Sandboxed jobs cannot
     modify it. null: $RUNNER_TOOL_CACHE, or else `tools` in the data directory. /opt/hostedtoolcache is also searched.
@@ -300,9 +301,9 @@ class CoreSettings(SettingsModel, defer_build=True):
     container_engine: Annotated[Literal["auto", "podman", "docker", "none"], LOCAL_RUNS] = "auto"
     """Container engine for job containers, service containers and container actions: podman, docker, none, or auto (the
     first engine that responds). If an engine is available at startup, this machine gets the label `containers`. With
-    Podman, a sandboxed job runs them inside its sandbox if possible; see docs/containers.md. Otherwise, its containers
-    are unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still become root
-    with a specially crafted image."""
+    Podman, a sandboxed job runs them inside its sandbox if possible; see docs/guides/docker.md. Otherwise, its
+    containers are unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still
+    become root with a specially crafted image."""
     container_credentials: Annotated[bool, Live.NEXT_JOB, LOCAL_RUNS] = False
     """Whether the images of sandboxed jobs are pulled with this user's registry logins (`docker login`). Trusted jobs
     can then read every image that the user can. Jobs from forks and Dependabot never get the logins."""
@@ -331,9 +332,9 @@ class CoreSettings(SettingsModel, defer_build=True):
     """
 
     github: Annotated[GitHubSetting, LOCAL_RUNS] = GitHubConfig()
-    """Integration with GitHub, Gitea and Forgejo (docs/repositories.md). One machine polls for the whole coterie.
-    A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from GH_TOKEN or
-    `gh auth token`. It is stored only by `coterie repository add --with-token`.
+    """Integration with GitHub, Gitea and Forgejo (docs/guides/repositories.md). One machine polls for the whole
+    coterie. A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from
+    GH_TOKEN or `gh auth token`. It is stored only by `coterie repository add --with-token`.
       owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
       interval_s: 60                                 # seconds between polls
       webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for
@@ -357,9 +358,9 @@ class CoreSettings(SettingsModel, defer_build=True):
     blob_bytes_max: Size = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
     """Maximum size in bytes of a single blob (a stored file, such as a source tree). Default: 2 GiB."""
     keep: Annotated[KeepSetting, Live.CLEANUP, RestartFor("days", lambda days: days is None)] = KeepConfig()
-    """Retention of logs, artifacts, source trees and caches on this machine (docs/disk.md). Files of unfinished runs,
-    of registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie disk` shows the
-    usage.
+    """Retention of logs, artifacts, source trees and caches on this machine (docs/operation/disk.md). Files of
+    unfinished runs, of registered workflows and of runs pinned with `coterie workflow keep` never expire. `coterie
+    disk` shows the usage.
       days: 30       # delete files this many days after their last use, and prune runs this long after they finished
       disk: 20%      # maximum total size, such as 50GiB, or a percentage of the free space plus the space that these
                      # files already use. Above the limit, the oldest and largest files are deleted first. Container
@@ -425,8 +426,8 @@ class CoreSettings(SettingsModel, defer_build=True):
     the OpenTelemetry SDK, which `make install` includes. An empty value disables the export."""
 
     run_links: RunLinksSetting = RunLinksConfig()
-    """Read-only links to single runs, for teammates who have no daemon (docs/notifications.md). Commit statuses and
-    notifications carry these links. One machine with this setting is enough for the whole coterie.
+    """Read-only links to single runs, for teammates who have no daemon (docs/guides/notifications.md). Commit statuses
+    and notifications carry these links. One machine with this setting is enough for the whole coterie.
       url: https://ci.example.org  # the URL at which browsers reach `address`, usually through a reverse proxy with TLS
     """
 

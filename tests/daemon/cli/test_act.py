@@ -246,5 +246,5 @@ def test_shell_completion(act: Cli, arguments: list[str], prefix: str, expected:
 
 
 def test_every_option_is_in_the_manual() -> None:
-    manual = (Path(__file__).parents[3] / "docs" / "act.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[3] / "docs/guides/act.md").read_text(encoding="utf-8")
     assert [flag.name for flag in FLAGS if f"`--{flag.name}" not in manual] == []

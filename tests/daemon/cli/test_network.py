@@ -100,7 +100,7 @@ def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
         "       then set `announce: [/ip4/PUBLIC_IP/tcp/7411, /ip4/192.168.7.2/tcp/7411]`;",
         "       then run `coterie restart`, and replace unused invitations;",
         "       or enable UPnP;",
-        '       or add a relay on port 443 (see "Run a relay" in docs/network.md)',
+        '       or add a relay on port 443 (see "Run a relay" in docs/operation/network.md)',
         "! No other member is connected.",
         "  fix: run `coterie bootstrap history` to see the failed attempts",
     ]

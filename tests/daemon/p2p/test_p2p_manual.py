@@ -1,4 +1,4 @@
-"""Tests that the examples in docs/p2p.md run as written."""
+"""Tests that the examples in docs/guides/p2p.md run as written."""
 
 import os
 import re
@@ -12,7 +12,7 @@ from coterie import p2p
 from support.real_daemon import make_isolated_env
 
 ROOT = Path(__file__).resolve().parents[3]
-MANUAL = (ROOT / "docs/p2p.md").read_text()
+MANUAL = (ROOT / "docs/guides/p2p.md").read_text()
 PYTHON = dict(re.findall(r"```python\n# (\S+\.py)\n(.*?)```", MANUAL, re.DOTALL))
 SHELL = re.findall(r"```sh\n(.*?)```", MANUAL, re.DOTALL)
 PRINTED = {"scrape.py": "completed\n", "worker.py": "doing Page 1\n", "steps.py": "42\n"}

@@ -1,4 +1,4 @@
-"""The guarantees for the events of a repository, with their numbers in docs/finality.md.
+"""The guarantees for the events of a repository, with their numbers in docs/concepts/guarantees.md.
 
 They compare what jobs were given to check out with the model forge's history, and never look at transitions.
 """

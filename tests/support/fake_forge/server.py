@@ -1,6 +1,6 @@
 """Serves a fake forge on a free port of 127.0.0.1, including its repositories for `git clone`.
 
-docs/contributing.md says how to start it by hand.
+docs/contributing/tests.md says how to start it by hand.
 """
 
 import shlex

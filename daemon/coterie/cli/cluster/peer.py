@@ -172,7 +172,8 @@ def invite(
     if client.network()["verdict"]["reach"] in ("nearby", "nobody"):
         print_message(
             "this machine is currently reachable only from the local network, if at all; to invite a machine "
-            'elsewhere, first follow `coterie network status`, or add a relay (see "Run a relay" in docs/network.md)'
+            "elsewhere, first follow `coterie network status`, or add a relay "
+            '(see "Run a relay" in docs/operation/network.md)'
         )
 
 

@@ -62,7 +62,7 @@ def discover(
     Shows where each workflow is tagged to run, whether this machine allows it (`allow` in the `policy` setting), and
     whether GitHub, Gitea or Forgejo also runs it. Starts no runs and does not need a daemon.
 
-    The token is read from GH_TOKEN, GITHUB_TOKEN or `gh auth token`. See docs/repositories.md for other hosts.
+    The token is read from GH_TOKEN, GITHUB_TOKEN or `gh auth token`. See docs/guides/repositories.md for other hosts.
     """
     import trio
 

@@ -38,7 +38,7 @@ class DashboardSettings(SettingsModel):
     """The settings of this feature."""
 
     dashboard: DashboardSetting = DashboardConfig()
-    """The web dashboard of `coterie dashboard` (docs/dashboard.md). Only users of this machine can reach it.
+    """The web dashboard of `coterie dashboard` (docs/guides/dashboard.md). Only users of this machine can reach it.
       address: 127.0.0.1:7412   # if the port is in use, any free port is selected
       enabled: true             # serve the dashboard from startup. Default: only after `coterie dashboard` has been run
       hosts: [ci.example.com]   # hostnames under which a reverse proxy on this machine forwards requests to the

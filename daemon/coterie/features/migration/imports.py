@@ -131,7 +131,7 @@ class Importer:
         await self.sharing.set_environment(replace(view, prevent_self_review=environment["prevent_self_review"]))
         notes = [f"imported the rules of the environment {name}"]
         if reviewers:
-            names = f"{' or '.join(map(name_forge_approver, reviewers))} after signing in (docs/sign-in.md)"
+            names = f"{' or '.join(map(name_forge_approver, reviewers))} after signing in (docs/guides/sign-in.md)"
             notes.append(
                 f"this machine can approve its jobs, and so can {names}"
                 if approves_here

@@ -176,8 +176,8 @@ class MonitoringSettings(SettingsModel):
     """The settings of this feature."""
 
     metrics: MetricsSetting = MetricsConfig()
-    """TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is
-    set.
+    """TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/operation/service.md). Disabled unless
+    `address` is set.
       address: 127.0.0.1:9411                  # metrics are served at /metrics
       token_file: /etc/coterie/metrics.token   # token that Prometheus must send. Default: a generated metrics.token in
                                                # data_dir
@@ -190,8 +190,8 @@ class MonitoringSettings(SettingsModel):
 
     notify: Annotated[NotifySetting, Live.NOW] = ()
     """Targets to notify when a previously successful workflow fails, and when it succeeds again
-    (docs/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package Apprise.
-    The URLs are treated as secrets, and are shown only in abbreviated form.
+    (docs/guides/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package
+    Apprise. The URLs are treated as secrets, and are shown only in abbreviated form.
       - https://alerts.example.com/hook       # receives a JSON document
       - env:SLACK_URL                         # read the URL from this environment variable of the daemon
       - file:/etc/coterie/phone               # read the URL, such as ntfy://ntfy.example.com/on-call, from this file
@@ -201,7 +201,7 @@ class MonitoringSettings(SettingsModel):
 
     pings: Annotated[PingSetting, Live.NOW] = PingConfig()
     """Dead man's switch: pings to an external monitoring service, which raises an alert when the pings stop
-    (docs/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
+    (docs/guides/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
       coterie: https://hc-ping.com/UUID           # pinged every minute, by one machine for the whole coterie
       schedules:                                  # pinged when a registered workflow starts, succeeds or fails
         nightly: https://hc-ping.com/UUID         # the key is the name that `coterie workflow registered` shows

@@ -36,7 +36,7 @@ class PeopleSettings(SettingsModel):
     run_links: WebServerConfig = WebServerConfig()
     """
       address: 127.0.0.1:7413      # where this machine listens, with plain HTTP
-      sign_in:                     # lets people sign in at `url` with an OAuth application (docs/sign-in.md)
+      sign_in:                     # lets people sign in at `url` with an OAuth application (docs/guides/sign-in.md)
         forge: https://git.example.org
         client_id: 0f1e2d3c
         client_secret_file: /var/lib/coterie/oauth-secret

@@ -45,7 +45,7 @@ def check_container_engine(settings: Settings) -> Check:
     except UserError as error:
         return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
     if problem:
-        fix = "for jobs that need containers, check the requirements in docs/containers.md"
+        fix = "for jobs that need containers, check the requirements in docs/guides/docker.md"
         return Check("containers", "warn", f"{engine} does not work in jobs: {problem}", fix)
     if machine.is_sandboxed and (remedy := machine.job_engine_remedy):
         return Check("containers", "warn", f"{engine}, but sandboxed steps cannot use Docker", remedy)

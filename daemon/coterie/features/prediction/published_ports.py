@@ -14,7 +14,7 @@ from coterie.formats.hosts import PORT_MAX
 
 _FIXED_PORT: Final = re.compile(r"(?:127\.0\.0\.1:|0\.0\.0\.0:)?(\d{1,5}):\d+(?:/tcp)?", re.ASCII)
 _PUBLISH: Final = re.compile(r"(?:^|\s)(?:-p[ =]?|--publish[ =])(\S+)")
-_FIX: Final = "publish another port, or give jobs a private network (see docs/isolation.md)"
+_FIX: Final = "publish another port, or give jobs a private network (see docs/concepts/isolation.md)"
 
 
 def list_publish_options(options: str) -> list[str]:

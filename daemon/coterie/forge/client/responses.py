@@ -18,7 +18,7 @@ MESSAGE_CHARS_MAX: Final = 500
 _EXIT_CODES: Final = {401: 4, 403: 4, 404: 5, 410: 5, 0: 75, 429: 75, 500: 75, 502: 75, 503: 75, 504: 75}
 _CODES: Final = {4: "not-allowed", 5: "not-found", 75: "try-later"}
 _NO_TOKEN_HINT: Final = (
-    "sign in with `gh auth login` or set GH_TOKEN; see docs/repositories.md for the variables for other hosts"
+    "sign in with `gh auth login` or set GH_TOKEN; see docs/guides/repositories.md for the variables for other hosts"
 )
 _RENEW_HINT: Final = "renew it, or replace it with `coterie repository add --with-token`"
 _LINK: Final = re.compile(r'<([^<>]+)>((?:\s*;\s*[^;,"=]+(?:="[^"]*"|=[^;,"]*)?)*)')

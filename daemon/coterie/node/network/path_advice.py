@@ -19,7 +19,7 @@ from coterie.node.network.addresses import (
 from coterie.node.network.http_proxy import UPSTREAM_FAILURE
 from coterie.node.network.report import DialReport, UnreachedReport
 
-RELAY_HINT: Final = 'add a relay on port 443 (see "Run a relay" in docs/network.md)'
+RELAY_HINT: Final = 'add a relay on port 443 (see "Run a relay" in docs/operation/network.md)'
 ADDRESSES_SHOWN_MAX: Final = 3
 _PROXY_HINT: Final = "set HTTPS_PROXY for this daemon, and keep that address out of NO_PROXY"
 _REJOIN_HINT: Final = "run `coterie down` here, and join with a new invitation"

@@ -1,4 +1,4 @@
-"""Decides whether a job may take the result of an earlier, identical one. See docs/reuse.md.
+"""Decides whether a job may take the result of an earlier, identical one. See docs/concepts/reuse.md.
 
 The holder of a claim decides, and records an ordinary result. Agreement and finality therefore need no further rules.
 

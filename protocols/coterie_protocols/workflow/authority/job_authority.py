@@ -1,4 +1,4 @@
-"""What the jobs of a run may do, given its trigger. docs/security.md has the same rules as a table.
+"""What the jobs of a run may do, given its trigger. docs/concepts/security.md has the same rules as a table.
 
 The submitter, the machine that runs a job and the relay all call `derive_authority`, so none of them relies on another
 one's conclusion. A workflow can narrow the result with `permissions` and `cache-mode`.

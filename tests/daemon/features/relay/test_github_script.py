@@ -38,7 +38,9 @@ const {context, getOctokit} = require(process.argv[2]);
 const github = getOctokit(process.env['INPUT_GITHUB-TOKEN']);
 (async () => { SCRIPT })();
 """.replace("SCRIPT", SCRIPT)
-NO_CHECKOUT = pytest.mark.skipif(not CHECKOUT, reason="SCRIPT_ACTION_CHECKOUT is not set; see docs/contributing.md")
+NO_CHECKOUT = pytest.mark.skipif(
+    not CHECKOUT, reason="SCRIPT_ACTION_CHECKOUT is not set; see docs/contributing/tests.md"
+)
 
 
 @pytest.mark.parametrize("program", ["client", pytest.param("action", marks=NO_CHECKOUT)])
