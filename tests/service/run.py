@@ -124,14 +124,17 @@ jobs:
 
 
 def read_manual_commands() -> dict[str, list[str]]:
-    """The commands in docs/operation/service.md, by heading."""
+    """The commands in the `sh` blocks of docs/operation/service.md, by heading."""
     commands: dict[str, list[str]] = {}
     heading = ""
+    fence: str | None = None
     for line in (ROOT / "docs/operation/service.md").read_text(encoding="utf-8").splitlines():
-        if line.startswith("#"):
+        if line.startswith("```"):
+            fence = line.removeprefix("```") if fence is None else None
+        elif fence == "sh":
+            commands.setdefault(heading, []).append(line)
+        elif fence is None and line.startswith("#"):
             heading = line.lstrip("# ")
-        elif line.startswith("    "):
-            commands.setdefault(heading, []).append(line.strip())
     return commands
 
 
