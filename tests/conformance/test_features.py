@@ -82,6 +82,5 @@ def test_feature(
 
 
 def test_compatibility_table_lists_every_feature() -> None:
-    links = re.findall(r"\]\(([^)]*tests/conformance/features/([^)/]+)\.yml)\)", TABLE.read_text())
-    assert {name for _, name in links} == set(FEATURES)
-    assert all((TABLE.parent / link).is_file() for link, _ in links)
+    last_cells = re.findall(r"([^|\n]*)\|$", TABLE.read_text(), re.MULTILINE)
+    assert set(re.findall(r"`([\w-]+)\.yml`", " ".join(last_cells))) == set(FEATURES)
