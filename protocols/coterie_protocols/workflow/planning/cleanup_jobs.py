@@ -12,7 +12,9 @@ _AFTER_CANCELLATION: Final = {"always": True, "cancelled": True, "success": Fals
 def may_run_after_cancellation(condition: str | None, has_failure: bool = False) -> bool:
     """Return False if the condition is certainly false in a cancelled run.
 
-    `has_failure` says whether any direct or indirect dependency of the job has failed.
+    `has_failure` says whether any direct or indirect dependency of the job has failed. Contexts count as unknown. In a
+    coterie, a running call with `success() || inputs.force` therefore continues even if that input is false, whereas a
+    local run stops it.
     """
     expression = parse_expression(to_condition_source(condition or ""))
     # With a failure, the result of `failure(JOB)` still depends on which job failed.

@@ -1,4 +1,7 @@
-"""Dials members through an HTTP proxy. The usual handshake runs inside the tunnel, so the proxy cannot read it."""
+"""Dials members through an HTTP proxy. The usual handshake runs inside the tunnel, so the proxy cannot read it.
+
+Direct dials get a head start of `proxy_delay_s`. The proxy's credentials are sent with Basic authentication.
+"""
 
 from collections.abc import Callable
 
