@@ -222,6 +222,15 @@ def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "
 
     `id` defaults to the function's name and `name` to the ID. Other keyword arguments are passed to `Workflow`. Raise
     UserError for an unknown option or an async function.
+
+    A task call returns a placeholder, which other tasks accept by itself or in a list, dict, set or tuple. Lists, dicts
+    and sets are copied at the call; other objects are seen as they are when the function returns. The return value may
+    hold placeholders in any object. A string argument with `${{` is a template only if the workflow declares `inputs`
+    or `variables`. Calling another workflow adds its steps to this one.
+
+    Run a workflow `etl` with `etl(...)`, or with `await etl.execute(...)` in an event loop. Concurrent requests share a
+    store through one `WorkflowEngine` and `await etl.execute_on(engine, ...)`. Threads wrap that in `asyncio.run`, and
+    take turns. `etl.plan(...)` returns the plan, and `etl.submit(...)` runs the workflow in the daemon.
     """
 
     unknown = sorted(set(words) - _WORKFLOW_OPTIONS)

@@ -43,7 +43,17 @@ def task(fn: Callable[P, R] | None = None, /, *, name: str = "", **options: "Unp
 
     Inside a `@workflow` function, calling the task records a step; elsewhere it calls the function directly. `name`
     sets the step ID and defaults to the function's name. `options` are those of `TaskOptions`, such as retries,
-    timeouts, resources and priority.
+    timeouts, resources and priority. Methods can be tasks too. `add.map(xs, ys, scale=2, max_parallel=4)` calls a task
+    with one item of each list, and passes the other keyword arguments to every call.
+
+    In this process and without a store, arguments and results are passed by reference. Otherwise they are pickled: a
+    step fails on an object that cannot be, and modifies only its own copy, which the calls of one `map` may share.
+    Generators, other iterators and files opened for reading always become lists. Templates, `Client` and steps that
+    are not Python functions see results as JSON.
+
+    A timeout cannot stop a synchronous function, or an async one that catches every cancellation. It interrupts a
+    blocking call in an async function only in the main thread. Threads that a step starts can delay the program's
+    exit. In your own event loop, press Ctrl-C twice if a step blocks the loop.
     """
     check_options(options)
 

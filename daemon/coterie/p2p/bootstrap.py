@@ -44,7 +44,7 @@ class BootstrapSystem:
 
     A probe is a libp2p handshake that verifies the node's peer ID. To make the daemon use a node, add it to the
     `bootstrap` setting. `DEFAULT_IPFS_BOOTSTRAP` lists the public nodes that the daemon uses by default.
-    `ip_detector` finds the public IP address.
+    `ip_detector` finds the public IP address. Probes use TCP, and cannot reach a node in a private libp2p network.
     """
 
     DEFAULT_IPFS_BOOTSTRAP: ClassVar[list[str]] = list(IPFS_NODES)

@@ -40,7 +40,7 @@ class P2PWorkflowCoordinator:
     If a daemon is running, its coterie runs the workflows. Workflows that it cannot run, and all workflows when there
     is no daemon, are left for client programs to execute; see `get_my_workflows`. State persists per name and
     directory. With `enable_auto_sync=False` the daemon is not used. With `for_parent`, claims belong to the parent
-    process instead of this one.
+    process instead of this one. `data_dir` defaults to P2P_DATA_DIR, or to `coterie-p2p` beside the daemon's data.
     """
 
     def __init__(
@@ -143,7 +143,7 @@ class P2PWorkflowCoordinator:
         """Return the workflows assigned to this program, most urgent first.
 
         The program should execute those with the status ASSIGNED. Workflows that the coterie runs are not included,
-        even if they run on this machine.
+        even if they run on this machine. With a daemon, a program gets one at a time, so that others get the rest.
         """
         self._registry.claim()
         return self._registry.list_claimed()

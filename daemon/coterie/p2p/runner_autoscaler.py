@@ -32,7 +32,7 @@ class GitHubRunnerAutoscaler:
     At most `max_runners` runners (default: one per CPU) run at a time. With `enable_p2p`, `p2p_discovery` polls for
     tagged workflows every `poll_interval` seconds, and up to half of the runners are reserved while tasks of
     `p2p_scheduler` are pending. `runner_dir` holds the runner program. `since_days` is ignored, because pending jobs
-    are read from the queue.
+    are read from the queue. It listens to the queue continuously, so there is no `check_and_scale` method.
     """
 
     def __init__(

@@ -111,7 +111,8 @@ class StepExecutorFactory:
 class _BuiltInStep(BaseStepExecutor):
     """Executor for one of the engine's step types, such as shell or http.
 
-    Templates see the context's `global_variables` as `vars`, and its `step_data` as `steps.ID.result`.
+    Templates see the context's `global_variables` as `vars`, and its `step_data` as `steps.ID.result`. An `input` step
+    takes its values from `global_variables`.
     """
 
     def __init__(self, step_type: str, config: Mapping[str, Any] | None) -> None:
