@@ -1,4 +1,9 @@
-"""The result of a prediction."""
+"""The result of a prediction.
+
+Predictions ignore steps with `continue-on-error`, commands whose failure the script handles, and missing files, which a
+step may create. An obstacle is conditional if it depends on a script's branch, on a value of the run, or on what a
+version manager installs.
+"""
 
 from dataclasses import dataclass
 from typing import Literal

@@ -1,5 +1,7 @@
 """Resolves the actions of a job's steps, at any depth, and the reusable workflows that a workflow file calls.
 
+As on GitHub, a lockfile does not pin the ref of a called workflow, which needs its own entry.
+
 Source: actions/runner, src/Runner.Worker/ActionManager.cs.
 """
 

@@ -1,4 +1,8 @@
-"""`astral-sh/setup-uv`. Source: astral-sh/setup-uv, action.yml and docs."""
+"""`astral-sh/setup-uv`. Source: astral-sh/setup-uv, action.yml and docs.
+
+The machine's other Pythons come last in PATH, so that uv finds them and that of `actions/setup-python` stays the
+default. As in the real action, `python-version` activates a virtual environment only in v5.
+"""
 
 import os
 from typing import Final

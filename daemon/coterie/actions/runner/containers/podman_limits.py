@@ -1,4 +1,11 @@
-"""The limits of Podman that depend on its version. Job helpers import this module too."""
+"""The limits of Podman that depend on its version. Job helpers import this module too.
+
+Coterie neither corrects nor predicts these defects of Podman 4.3:
+- `COPY --from` fails if its wildcards select no file, and a reused layer keeps the labels of the build that made it.
+- `podman build` fails if a relative symlink leads out of its context.
+- `docker inspect` has an empty `HostIp` for a port on all addresses. In a job container, so has `docker port`.
+- `docker images NAME` also lists an image's other names, and `docker login` uses HTTP only for `localhost:PORT`.
+"""
 
 import re
 from typing import Final, NamedTuple

@@ -1,4 +1,8 @@
-"""Decides at which steps a job pauses, and holds it there."""
+"""Decides at which steps a job pauses, and holds it there.
+
+Breakpoints match only top-level steps. While a background step is paused, the others continue until one waits for it.
+For a Docker action, the shell is in the job, not in the action's container.
+"""
 
 import math
 from collections.abc import Sequence

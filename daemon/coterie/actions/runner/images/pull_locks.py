@@ -1,4 +1,8 @@
-"""Coordinates a pull into an image store with the other jobs that use the store, which may be in other processes."""
+"""Coordinates a pull into an image store with the other jobs that use the store, which may be in other processes.
+
+If a cancelled pull cannot finish its layer in time, another job's pull of that layer can fail with `size for layer … is
+unknown`, and must be rerun.
+"""
 
 import fcntl
 from collections.abc import AsyncGenerator

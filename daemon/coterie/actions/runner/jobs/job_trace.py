@@ -1,4 +1,8 @@
-"""Records what a running job depends on, so that a later job can tell whether it is identical."""
+"""Records what a running job depends on, so that a later job can tell whether it is identical.
+
+A checkout reads `github.sha` and `github.ref` if it has an `id` or is deeper than its `fetch-depth`. A script that
+computes a variable's name, or captures all variables, reads all of `github`.
+"""
 
 import json
 import os

@@ -1,4 +1,8 @@
-"""Makes the ref of a simulated event exist, in the workspace and on `origin`, as it would if the event had happened."""
+"""Makes the ref of a simulated event exist, in the workspace and on `origin`, as it would if the event had happened.
+
+A missing or moved tag becomes a lightweight one. Fetches from `origin` go through a remote helper, except with SHA-256,
+for a checkout of another ref from `origin`, and in a job container that uses the machine's git.
+"""
 
 import shutil
 from collections.abc import Mapping

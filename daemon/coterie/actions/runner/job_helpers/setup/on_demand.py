@@ -1,4 +1,7 @@
-"""Downloads pipx or yarn once, and runs it. The arguments of this module are `PROGRAM ARGUMENT...`."""
+"""Downloads pipx or yarn once, and runs it. The arguments of this module are `PROGRAM ARGUMENT...`.
+
+This pipx installs tools with Coterie's Python, whichever version the job has selected.
+"""
 
 import fcntl
 import os
