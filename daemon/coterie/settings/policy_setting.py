@@ -78,6 +78,8 @@ class LimitsConfig(BaseModel):
 class PolicyConfig(BaseModel):
     """The keys of the `policy` setting. `submitters` may contain member names, which the daemon resolves.
 
+    A name stays bound to the member that had it when it was first resolved.
+
     `allow` lists the repositories whose workflows are registered automatically. It applies only to this daemon.
     """
 

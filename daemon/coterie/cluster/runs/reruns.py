@@ -1,4 +1,9 @@
-"""Builds the op that resubmits a finished run."""
+"""Builds the op that resubmits a finished run.
+
+The rerun of a member that may only submit is reported to the forge only if it changes nothing and repeats no job with
+an environment. It then restores the original's caches, saves none, and has a read-only token. Once the first attempt of
+a submitted run is pruned, its reruns have their own caches and no longer count as a poller's.
+"""
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress

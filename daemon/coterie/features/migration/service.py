@@ -143,7 +143,7 @@ class MigrationService:
         if files and await self.commands.enable_comment_commands(state.repository.id):
             api = require_api(state.workflows.subscription)
             notes += await find_command_obstacles(api, state.repository.full_name) or [
-                "people with write access can now comment `/coterie rerun` on pull requests (docs/guides/deploy.md)"
+                "people with write access can now comment `/coterie rerun` on pull requests (docs/guides/sign-in.md)"
             ]
         return notes
 

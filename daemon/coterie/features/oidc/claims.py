@@ -167,7 +167,10 @@ class ClaimResolver:
 
 
 def _identify_workflow(submission: Submission, repository: Repository) -> str:
-    """Return a workflow as `[SERVER/]OWNER/NAME/PATH@FULL_REF`, or an empty string if the plan has not resolved it."""
+    """Return a workflow as `[SERVER/]OWNER/NAME/PATH@FULL_REF`, or an empty string if the plan has not resolved it.
+
+    A workflow from `action_overrides` is never resolved. Reruns keep what the first attempt resolved.
+    """
     git, called = submission.git, find_remote_call(submission)
     if called is None:
         return f"{repository.full_name}/{submission.plan.file.removeprefix('./')}@{git.ref}"

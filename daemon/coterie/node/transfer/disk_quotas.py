@@ -44,7 +44,8 @@ class DiskQuotas:
 
     A blob is charged once, to the first member for which it was stored. Blobs stored before accounting began are not
     charged. `event_bytes` returns the size of a member's events. Events count toward the quota but are never rejected,
-    because clocks would diverge.
+    because clocks would diverge. Results, logs and step records are charged to the member that ran the job, and a
+    registered workflow's runs to the member that registered it. What this machine's user or a person requests is free.
 
     If `bytes_max` is None, the quota is half of the sum of the free space and the space that members already use. If
     `file` is lost, accounting restarts from zero. This class is thread-safe.

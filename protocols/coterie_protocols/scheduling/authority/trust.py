@@ -50,6 +50,8 @@ def find_untrusted_origin(event: str, payload: Mapping[str, object], git: "RunMe
     """Return where the untrusted code of a run comes from, or "" if its code is trusted.
 
     Dependabot is recognized only in a recorded repository, so `coterie run` treats its branches like any other.
+    Its branches count whoever pushes to them; other branches count only for the events that its account caused. A
+    submission counts if such a branch or its last commit is checked out.
     """
     provenance = git.provenance
     if is_from_fork(event, payload) or (provenance is not None and provenance.is_fork):

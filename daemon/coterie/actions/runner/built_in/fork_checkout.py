@@ -1,5 +1,8 @@
 """Keeps `actions/checkout` from fetching unapproved commits, and untrusted code from reaching a privileged run.
 
+Only the repositories, refs and commits that the event names are recognized. A merged pull request needs no approval, so
+its branch and ref give the merged head, or the merge commit if Gitea reports a head with unmerged changes.
+
 Source: actions/checkout, the input `allow-unsafe-pr-checkout`.
 """
 

@@ -3,6 +3,9 @@
 Overlapping matches are merged, as in GitHub's SecretMasker. Color codes and control characters inside a secret do not
 prevent a match, because terminals do not display them. An Aho-Corasick automaton finds candidate positions regardless
 of the number of secrets, and the full value is then compared.
+
+Only whole secrets within one line match. The last line of wrapped base64 can show up to five bytes of a secret, because
+masking so short a text would hide unrelated output.
 """
 
 import re

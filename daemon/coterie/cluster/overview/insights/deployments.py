@@ -1,4 +1,8 @@
-"""Derives what is deployed from the results of the jobs that have an environment."""
+"""Derives what is deployed from the results of the jobs that have an environment.
+
+Pruned runs are omitted, as is a run with `--placement run` whose machine was lost. The commits between two deployments
+come from the pushes that started runs, so that list can be incomplete.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
