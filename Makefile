@@ -21,7 +21,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
-.PHONY: help install descriptions demo quick test lint format generate types check coverage bench simulate nightly soak package package-test service-test lock clean
+.PHONY: help install descriptions demo quick test lint format generate docs types check coverage bench simulate nightly soak package package-test service-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -50,7 +50,7 @@ quick: WORKERS = $$(nproc)
 quick: lint $(DESCRIPTIONS) ## Run the linters, the type checker and the fast tests
 	$(call check_types_and_test,--quick)
 
-test: lint $(DESCRIPTIONS) ## Run the linters, the type checker and all required tests
+test: lint docs $(DESCRIPTIONS) ## Run the linters, the type checker and all required tests, and build the manual
 	$(call check_types_and_test,--durations 25)
 
 lint: $(DEVELOPMENT) ## Run ruff and check the import contracts
@@ -66,6 +66,10 @@ generate: $(DEVELOPMENT) ## Regenerate the files that are derived from the sourc
 	for generator in tests/support/generate_*.py; do PYTHONPATH=tests $(BIN)/python -P "$$generator"; done
 	$(BIN)/python -m coterie.engine.files.file_model
 	reference=$$($(BIN)/coterie config); echo "$$reference" >config/coterie.yaml
+
+docs: $(DEVELOPMENT) ## Build the manual as a searchable site in .site/, and check its links
+	$(BIN)/python -P tests/support/build_site.py
+	@echo "To view the manual at http://127.0.0.1:8000, run: $(BIN)/python -m http.server -b 127.0.0.1 -d .site"
 
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(MYPY)
@@ -114,6 +118,7 @@ descriptions: $(DESCRIPTIONS) ## Install the forges' API descriptions, which the
 
 clean: ## Remove all generated files
 	rm -rf $(VENV) .venv-* .service-test .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage dist
+	rm -rf .site .cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The lock files are complete, except for the dependencies that pyproject.toml overrides, so pip must not resolve any.

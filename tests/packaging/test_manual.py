@@ -1,14 +1,18 @@
-"""The Python in docs/guides/python.md: it is typed, and it does what the text around it says."""
+"""Tests that the examples, paths and commands in the README and the manual are valid. `make docs` checks its links."""
 
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
 
 import click
 import pytest
 
 from coterie.cli.main import coterie
+from coterie_protocols.errors import UserError
+from support.build_site import list_links
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = {
@@ -20,6 +24,8 @@ PRINTED = {
     "durable.py": ["completed {'fetch': [3, 1, 4], 'process': 8}"],
 }
 RUN_S_MAX = 120.0
+FENCED_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
+COMMAND = re.compile(r"(?:^|[&|;] |\$ |\$\(|sudo )(?:\w+=\S* )*(?:\S*/bin/)?coterie ([^`#&|;<>)]+)")
 
 
 def test_every_example_has_an_expected_output() -> None:
@@ -51,25 +57,15 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
     assert checked.stdout.splitlines()[-1].startswith("Success"), checked.stdout + checked.stderr
 
 
-def test_links_between_pages_resolve():
-    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    links = [(page, link) for page in pages for link in re.findall(r"\]\((?!https?:)([^)#]+)", page.read_text())]
-    assert links
-    assert [(page.name, link) for page, link in links if not (page.parent / link).exists()] == []
-
-
-def test_links_to_sections_name_a_heading():
+def test_links_in_the_readme_resolve():
     def anchors(page: Path) -> set[str]:
         headings = re.findall(r"^#+ (.+)", page.read_text(), re.MULTILINE)
         return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
-    broken = [
-        (page.name, path, anchor)
-        for page in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-        for path, anchor in re.findall(r"\]\(([\w./-]+\.md)?#([^)]+)\)", page.read_text())
-        if anchor not in anchors(page.parent / path if path else page)
-    ]
-    assert broken == []
+    links = [(ROOT / (path or "README.md"), anchor) for path, anchor in list_links(ROOT / "README.md")]
+    assert links
+    assert [path for path, _ in links if not path.exists()] == []
+    assert [(path, anchor) for path, anchor in links if anchor and anchor not in anchors(path)] == []
 
 
 def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_github_is_untested():
@@ -125,12 +121,41 @@ def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
     return command, words
 
 
+def find_commands(page: str) -> Iterator[str]:
+    """Yield the words after `coterie` in each command of a page's code spans, shell blocks and indented lines."""
+    prose = FENCED_BLOCK.sub("", page)
+    lines = [*re.findall(r"`([^`]+)`", prose.replace("\n", " ")), *re.findall(r"^ {4,}(.+)", prose, re.MULTILINE)]
+    for language, block in FENCED_BLOCK.findall(page):
+        block = block.replace("\\\n", " ")
+        prompted = re.findall(r"^ *[\w-]*\$ (.+)", block, re.MULTILINE)
+        lines += prompted or (block.splitlines() if language in ("", "sh", "bash", "shell") else [])
+    for line in lines:
+        yield from COMMAND.findall(re.sub(r"'[^']*'|\"(?!\$\()[^\"]*\"", "TEXT", line.strip()))
+
+
+def test_commands_are_found_in_spans_blocks_and_prompts():
+    page = (
+        "Run `coterie up\n-d`, not `coterie: 1`.\n\n"
+        "```sh\ngit push && coterie watch  # a comment\nA=1 sudo .venv/bin/coterie down \\\n--json | jq -r .\n```\n\n"
+        "1. Then:\n\n    ```console\n    desk$ coterie invite\n    coterie created\n    $ coterie run '-x y'\n    ```\n"
+    )
+    found = [" ".join(line.split()) for line in find_commands(page)]
+    assert found == ["up -d", "watch", "down --json", "invite", "run TEXT"]
+
+
 def test_commands_and_options_that_the_manual_names_exist():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    typed = re.compile(r"(?:`|^ {4}(?:\$ )?|^\$ |&& |sudo )coterie ([^`\n#&|<]+)", re.MULTILINE)
-    commands = [line for page in pages for line in typed.findall(page.read_text())]
+    commands = [(page.name, line) for page in pages for line in find_commands(page.read_text())]
     assert len(commands) > 100
-    for line in commands:
-        command, arguments = command_of(line.split())
+    problems = []
+    for page, line in commands:
+        try:
+            command, arguments = command_of(line.split())
+        except (click.UsageError, UserError) as error:
+            problems.append(f"{page}: coterie {line}: {error}")
+            continue
         known = {option for parameter in command.params for option in (*parameter.opts, *parameter.secondary_opts)}
-        assert {word for word in arguments if word.startswith("-")} <= {*known, "-", "--", "--help", "--version"}, line
+        options = {word.partition("=")[0] for word in takewhile("--".__ne__, arguments) if word.startswith("-")}
+        if unknown := options - {*known, "-", "--help", "--version"}:
+            problems.append(f"{page}: coterie {line}: unknown options {sorted(unknown)}")
+    assert problems == []
