@@ -8,6 +8,7 @@ from coterie import load_name
 TYPE_CHECKING = False  # Recognized by type checkers; see coterie/__init__.py.
 
 if TYPE_CHECKING:
+    from coterie.features.runners.p2p_autoscaler import GitHubRunnerAutoscaler
     from coterie.p2p.batches import TopologicalExecutor
     from coterie.p2p.bootstrap import (
         BootstrapMethod,
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from coterie.p2p.public_ip import PublicIPDetector
     from coterie.p2p.queues import FibonacciHeap, WorkflowPriorityQueue
     from coterie.p2p.retries import RetryConfig, RetryManager
-    from coterie.p2p.runner_autoscaler import GitHubRunnerAutoscaler
     from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler, WorkflowTag
     from coterie.p2p.step_errors import (
         AuthenticationError,
@@ -138,7 +138,6 @@ _NAMES = {
     "public_ip": "PublicIPDetector",
     "queues": "FibonacciHeap WorkflowPriorityQueue",
     "retries": "RetryConfig RetryManager",
-    "runner_autoscaler": "GitHubRunnerAutoscaler",
     "scheduler": "P2PTask P2PWorkflowScheduler WorkflowTag",
     "step_errors": (
         "AuthenticationError ConfigurationError ErrorClassifier HTTPServerError TemporaryFailure ValidationError"
@@ -155,6 +154,7 @@ _NAMES = {
     "workflows": "WorkflowStatus WorkflowTask",
 }
 _MODULE_BY_NAME = {name: f"{__name__}.{module}" for module, names in _NAMES.items() for name in names.split()}
+_MODULE_BY_NAME["GitHubRunnerAutoscaler"] = "coterie.features.runners.p2p_autoscaler"
 
 
 if not TYPE_CHECKING:

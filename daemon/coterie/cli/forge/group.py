@@ -19,7 +19,7 @@ COMMANDS = {
             "Submit the tagged workflows in an owner's repositories to workers.",
         ),
         "autoscaler": (
-            "coterie.p2p.autoscaler:autoscaler",
+            "coterie.features.runners.p2p_command:autoscaler",
             "Run queued GitHub jobs on this machine and submit tagged workflows to workers.",
         ),
     },

@@ -69,7 +69,7 @@ def list_(
     if all_local or "repository" in filters:
         filters |= _resolve_repositories(client, all_local, filters)
     if web:
-        from coterie.cli.runs.browser import open_page
+        from coterie.features.dashboard.browser import open_page
 
         open_page(client, f"/runs?{urlencode(_build_query(filters))}".rstrip("?"), as_json)
         return
@@ -99,7 +99,7 @@ def _show_repository(client: Client, filters: Mapping[str, Any], report: str, we
 
     repository = select_repository(client, _resolve_repositories(client, [], filters)["repository"] if filters else "")
     if web:
-        from coterie.cli.runs.browser import open_page
+        from coterie.features.dashboard.browser import open_page
 
         open_page(client, f"/{report}?{urlencode({'repository': repository})}", as_json)
     else:

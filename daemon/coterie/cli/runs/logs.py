@@ -80,7 +80,7 @@ def logs(
         reject_options({"follow" if follow else "attempt"}, "whole logs, not to --log-failed")
     client, document = find_run(socket, run)
     if web:
-        from coterie.cli.runs.browser import open_run_page
+        from coterie.features.dashboard.browser import open_run_page
 
         open_run_page(client, document, job, as_json)
         return

@@ -89,7 +89,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     """
     client, document = find_run(socket, run)
     if web:
-        from coterie.cli.runs.browser import open_run_page
+        from coterie.features.dashboard.browser import open_run_page
 
         open_run_page(client, document, None, as_json)
         return

@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from coterie.cli.options import daemon_options, get_client
-from coterie.cli.runs.browser import open_page
+from coterie.features.dashboard.browser import open_page
 
 
 @click.command("dashboard", epilog="Example:  coterie dashboard")

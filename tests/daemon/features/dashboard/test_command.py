@@ -9,8 +9,8 @@ from urllib.request import url2pathname
 
 import pytest
 
-from coterie.cli.runs.browser import format_ssh_tunnel, has_display
 from coterie.features.dashboard import dashboard
+from coterie.features.dashboard.browser import format_ssh_tunnel, has_display
 from coterie.features.dashboard.dashboard import Dashboard
 from support.cli_runner import open_cli
 from support.dashboard_harness import DashboardClient

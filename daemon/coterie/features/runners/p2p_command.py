@@ -55,7 +55,7 @@ def autoscaler(
     options.
     """
     from coterie.app.log import configure_log
-    from coterie.p2p.runner_autoscaler import GitHubRunnerAutoscaler
+    from coterie.features.runners.p2p_autoscaler import GitHubRunnerAutoscaler
 
     del since_days
     scheduler = create_scheduler(socket)

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from coterie.features.runners.autoscaler import AutoscalerStatus
+from coterie.features.runners.p2p_autoscaler import count_runnable_tasks
+from coterie.features.runners.p2p_command import format_report
 from coterie.p2p import GitHubRunnerAutoscaler, P2PTask, P2PWorkflowScheduler
-from coterie.p2p.autoscaler import format_report
-from coterie.p2p.runner_autoscaler import count_runnable_tasks
 from coterie_protocols.errors import UserError
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set_server import serve_fake_scale_set
@@ -90,7 +90,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path / "data"))
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
     monkeypatch.setenv("GH_TOKEN", "secret-token")
-    monkeypatch.setattr("coterie.p2p.runner_autoscaler.use_program_log", lambda: None)
+    monkeypatch.setattr("coterie.features.runners.p2p_autoscaler.use_program_log", lambda: None)
     return tmp_path
 
 
