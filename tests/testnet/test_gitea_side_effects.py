@@ -8,9 +8,9 @@ import trio
 from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.cluster.workflow_modes import write_modes
-from coterie.forge.client.api import PAGE_ITEMS
 from coterie.forge.events import job_pushes
 from coterie.forge.repositories import forge_queries
+from coterie_protocols.dialects import Gitea
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until
 from support.relay_comparison import open_gitea_job
@@ -89,7 +89,7 @@ async def test_a_job_gains_nothing_from_a_draft_or_a_scheduled_merge(tmp_path, m
             file = {"branch": "fix", "content": "MQ==", "message": "b"}
             for _ in range(3):
                 gitea.request("POST", f"{API}/issues/{number}/comments", {"body": "An earlier page"})
-            monkeypatch.setitem(PAGE_ITEMS, "gitea", 2)
+            monkeypatch.setattr(Gitea, "page_items", 2)
             until(lambda: gitea.request("GET", f"{API}/pulls/{number}")["mergeable"], bool, 30)
             gitea.request("POST", f"{API}/pulls/{number}/merge", {"Do": "merge", "merge_when_checks_succeed": True})
             assert "is set to merge automatically" in (await job.call_api("POST", f"{API}/contents/b", file)).text
@@ -144,7 +144,7 @@ async def test_a_job_cannot_hide_a_scheduled_merge(tmp_path, monkeypatch):
         until(lambda: gitea.request("GET", pull)["mergeable"], bool, 30)
         gitea.request("POST", f"{pull}/merge", {"Do": "merge", "merge_when_checks_succeed": True})
         gitea.open_pull_request("acme/app", "other")
-        monkeypatch.setitem(PAGE_ITEMS, "gitea", 1)
+        monkeypatch.setattr(Gitea, "page_items", 1)
         monkeypatch.setattr(forge_queries, "OPEN_PULL_REQUESTS_MAX", 1)
         async with open_gitea_job(gitea, tmp_path, "acme/app", WRITE) as job:
             answers = [await job.call_api("POST", f"{API}/contents/b", {"branch": "fix", "content": "MQ=="})]

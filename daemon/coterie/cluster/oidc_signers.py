@@ -1,7 +1,8 @@
 """The OpenID Connect issuer of a coterie, and the public keys of the members that sign its tokens.
 
 They are stored as notes that only admins can write. The clock, not a signer's key file, says which key is in use, so a
-signer that was restored from a backup does not go back to a retired key.
+signer that was restored from a backup does not go back to a retired key. This module is outside the feature, because
+removing a member and planning a migration must know the signers even on a machine that leaves the feature out.
 """
 
 from dataclasses import dataclass

@@ -46,6 +46,8 @@ class Feature(NamedTuple):
     """A function that also takes a `Client` or None, and yields `Check`s for the workflows in the current directory."""
     obstacles: str = ""
     """A function that takes a finished `DryRun` and returns its `Obstacle`s."""
+    open_page: str = ""
+    """A function that takes a `Client`, a page's path and whether to print JSON, and shows the page for `--web`."""
     settings: str = ""
     """A `SettingsModel` that declares the settings of the feature."""
 

@@ -18,10 +18,6 @@ COMMANDS = {
             "coterie.p2p.github_commands:p2p_discover",
             "Submit the tagged workflows in an owner's repositories to workers.",
         ),
-        "autoscaler": (
-            "coterie.features.runners.p2p_command:autoscaler",
-            "Run queued GitHub jobs on this machine and submit tagged workflows to workers.",
-        ),
     },
 }
 

@@ -26,6 +26,7 @@ from coterie.cli.runs.list_filters import (
     matches_repository,
     parse_filters,
 )
+from coterie.cli.runs.pages import open_page
 from coterie.cli.runs.targets import HTTP_NOT_FOUND, is_execution, list_executions
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument
@@ -69,8 +70,6 @@ def list_(
     if all_local or "repository" in filters:
         filters |= _resolve_repositories(client, all_local, filters)
     if web:
-        from coterie.features.dashboard.browser import open_page
-
         open_page(client, f"/runs?{urlencode(_build_query(filters))}".rstrip("?"), as_json)
         return
     local = [document for document in all_local if matches_filters(document, filters)][:limit]
@@ -99,8 +98,6 @@ def _show_repository(client: Client, filters: Mapping[str, Any], report: str, we
 
     repository = select_repository(client, _resolve_repositories(client, [], filters)["repository"] if filters else "")
     if web:
-        from coterie.features.dashboard.browser import open_page
-
         open_page(client, f"/{report}?{urlencode({'repository': repository})}", as_json)
     else:
         (print_deployments if report == "deployments" else print_timings)(client, repository, as_json)

@@ -28,6 +28,7 @@ from coterie.cli.runs.follow import (
     ExecutionFollower,
     RunFollower,
 )
+from coterie.cli.runs.pages import open_run_page
 from coterie.cli.runs.targets import find_job, find_jobs, find_run, is_execution
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.client.calls.client_executions import FINISHED_STATUSES
@@ -80,8 +81,6 @@ def logs(
         reject_options({"follow" if follow else "attempt"}, "whole logs, not to --log-failed")
     client, document = find_run(socket, run)
     if web:
-        from coterie.features.dashboard.browser import open_run_page
-
         open_run_page(client, document, job, as_json)
         return
     if log_failed:

@@ -46,6 +46,7 @@ from coterie.cli.render.output import (
 from coterie.cli.render.run_context import format_breakage, format_request, format_source, select_context
 from coterie.cli.render.run_list import describe_failure, get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
+from coterie.cli.runs.pages import open_run_page
 from coterie.cli.runs.targets import HTTP_NOT_FOUND, find_run, is_execution
 from coterie.cli.workflow.registrations import format_trigger
 from coterie.client.calls.client import Client, RequestRejected
@@ -89,8 +90,6 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     """
     client, document = find_run(socket, run)
     if web:
-        from coterie.features.dashboard.browser import open_run_page
-
         open_run_page(client, document, None, as_json)
         return
     if log_failed:

@@ -7,6 +7,7 @@ from coterie.features import Command, Feature
 
 FEATURE = Feature(
     install="install:install",
+    open_page="browser:open_page",
     settings="settings:DashboardSettings",
     commands=(
         Command(

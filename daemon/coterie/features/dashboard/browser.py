@@ -1,4 +1,4 @@
-"""Opens pages of the dashboard in a browser, as `--web` does."""
+"""Opens pages of the dashboard in a browser, for `coterie dashboard` and `--web`."""
 
 import os
 import sys
@@ -8,28 +8,15 @@ from html import escape
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 from coterie.cli.render.output import print_json, print_message, print_text
-from coterie.cli.runs.targets import HTTP_NOT_FOUND, find_jobs, is_execution
+from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
     from coterie.features.dashboard.documents import DashboardDocument, EnteredDocument
-    from coterie.formats.documents import RunOrExecutionDocument
-
-
-def open_run_page(client: "Client", document: "RunOrExecutionDocument", job: str | None, as_json: bool) -> None:
-    """Open the page of a run, of one of its jobs, or of an execution. Raise UserError for a local run."""
-    if "folder" in document:
-        raise UserError("the dashboard does not show local runs", "omit --web")
-    if is_execution(document):
-        open_page(client, f"/executions/{document['id']}", as_json)
-        return
-    jobs = [] if job is None else find_jobs(document, job)
-    suffix = f"/jobs/{quote(jobs[0], safe='')}" if len(jobs) == 1 else ""
-    open_page(client, f"/runs/{document['run']}{suffix}", as_json)
 
 
 def open_page(client: "Client", path: str, as_json: bool, no_browser: bool = False) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from wcmatch import glob
 
 from coterie.features.relay.git.git_protocol import RefUpdate
-from coterie.forge.client.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, RateLimited
 from coterie.forge.events.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.gitea_patterns import matches_glob, matches_tag_pattern
@@ -94,7 +94,7 @@ async def has_auto_merge(api: GitHubApi, full_name: str, number: int) -> bool:
 
     paged: list[str] = []
     for page in range(1, TIMELINE_PAGES_MAX + 1):
-        if not (types := await list_types({"page": page, "limit": PAGE_ITEMS[api.host.kind]})):
+        if not (types := await list_types({"page": page, "limit": api.host.dialect.page_items})):
             timeline = max(await list_types({}), paged, key=len)
             return next((_AUTO_MERGE_STATES[name] for name in reversed(timeline) if name in _AUTO_MERGE_STATES), False)
         paged += types

@@ -13,5 +13,12 @@ FEATURE = Feature(
         Command(
             "runners", "command:runners", "Provide self-hosted runners on this machine.", "Runners", group="github"
         ),
+        Command(
+            "autoscaler",
+            "p2p_command:autoscaler",
+            "Run queued GitHub jobs on this machine and submit tagged workflows to workers.",
+            "Compatibility with earlier tools",
+            group="github",
+        ),
     ),
 )

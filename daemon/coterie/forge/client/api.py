@@ -20,7 +20,6 @@ from coterie.forge.client.responses import ApiError, ApiResponse, GraphQLRespons
 from coterie.forge.client.transport import ATTEMPTS_MAX, RATE_LIMIT_WAIT_S_MAX, ApiRequest, ApiTransport
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
-from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 
 T = TypeVar("T")
@@ -28,7 +27,6 @@ T = TypeVar("T")
 JSON: Final = "application/vnd.github+json"
 RAW: Final = "application/vnd.github.raw+json"
 """The `accept` value that requests a file's raw content instead of its JSON description."""
-PAGE_ITEMS: Final = {kind: dialect.page_items for kind, dialect in DIALECTS.items()}
 """The maximum page size of each forge. A Gitea administrator can configure a different one."""
 COUNTED_PAGES_MAX: Final = 100
 """The most pages that are read of a list that has a total count but no links."""
@@ -130,7 +128,7 @@ class GitHubApi:
 
         If `is_capped`, raise ApiError beyond COUNTED_PAGES_MAX, so that a part is never taken for the whole list.
         """
-        size = {self.host.dialect.page_size_parameter: PAGE_ITEMS[self.host.kind]}
+        size = {self.host.dialect.page_size_parameter: self.host.dialect.page_items}
         response = await self.get(path, {**size, **(params or {})})
         yield response
         if not self.host.dialect.has_reliable_page_links and not response.find_link("next"):

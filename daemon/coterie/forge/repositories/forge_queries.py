@@ -5,7 +5,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from coterie.forge.client.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, GraphQLResponse, build_api_error
 from coterie.forge.discovery.rest_source import NOT_FOUND
 
@@ -141,7 +141,7 @@ async def list_pull_requests(
     The list of closed ones continues until a page has none that `is_new`. Raise ApiError on any other failure.
     """
     path = f"/repos/{full_name}/pulls"
-    pages = OPEN_PULL_REQUESTS_MAX // PAGE_ITEMS[api.host.kind]
+    pages = OPEN_PULL_REQUESTS_MAX // api.host.dialect.page_items
     opened = await _list(api, path, {"state": "open", **api.host.dialect.recently_updated_first}, pages)
     closed_pages = NEW_CLOSED_PULL_REQUESTS_MAX // RECENT_ITEMS
     # Both forges sort by creation by default, so comments on old pull requests cannot displace new ones.

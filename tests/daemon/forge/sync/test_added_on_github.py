@@ -15,7 +15,7 @@ from coterie.actions.runner.caches import get_cache_scopes
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.features.relay.api import edit_recording
-from coterie.forge.client.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.events import job_pushes, pull_requests
 from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.hosts import parse_host
@@ -26,6 +26,7 @@ from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.system.wall_clock import format_rfc3339, unix_ms
+from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy
 from coterie_protocols.results import PULL_REQUEST_CLOSED
@@ -528,7 +529,7 @@ async def test_an_event_waits_for_a_ref_that_git_does_not_serve_yet(
 async def test_a_repository_that_one_full_listing_omits_is_looked_for_again(
     harness: RepositoryHarness, github: FakeForge
 ) -> None:
-    for number in range(PAGE_ITEMS["github"] + 1):  # an incremental scan does not get as far as acme/app
+    for number in range(DIALECTS["github"].page_items + 1):  # an incremental scan does not get as far as acme/app
         github.state.repos[f"acme/{number}"] = replace(
             github.state.repos["acme/app"],
             id=1000 + number,
