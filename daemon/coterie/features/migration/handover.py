@@ -2,6 +2,7 @@
 
 Each event is run by at most one of the two. One side stops, and the other starts only when every event that the first
 may have run is recorded, or when every poller has stopped. An event in between is run by neither, and is reported.
+Until a restored poller reaches another machine, it selects workflows as it did when its backup was made.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence

@@ -152,7 +152,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
     git = job.submission.git
     if job.has_event and git.server_url and not git.api_url and any(map(_calls_api, reachable)):
-        fix = "for Gitea or Forgejo, set GITHUB_SERVER_URL and GITHUB_API_URL (see docs/guides/job-token.md)"
+        fix = "for Gitea or Forgejo, set GITHUB_SERVER_URL and GITHUB_API_URL (see docs/differences/forge.md)"
         yield Obstacle("context", f"actions call {git.server_url} as GitHub Enterprise", fix, is_conditional=True)
     if _uses_check_run_id(job, steps):
         fix = "identify the job by github.run_id and github.job, or keep the workflow on the forge"

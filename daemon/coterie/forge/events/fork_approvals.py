@@ -3,6 +3,10 @@
 The request is a run with one job that waits at an approval gate, so the commands, statuses and notifications for
 approvals apply to it. One approval covers all workflows of one head commit. The requests of a pull request are recorded
 like the states of a ref, so that the voters choose among those of several pollers, and none replaces a later one.
+
+A newer commit or a closure withdraws a request, unless a workflow runs on `closed`, which is then all that it covers.
+An approval of a commit that is no longer the head starts nothing. Approvals need no quorum, so a commit can run while
+an approver who is cut off rejects it. If the rejection counts in the end, no further job starts.
 """
 
 from dataclasses import replace

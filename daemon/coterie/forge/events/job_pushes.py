@@ -1,4 +1,15 @@
-"""Recognition of the pushes and pull request edits that jobs made with their own token, which start no workflows."""
+"""Recognition of the pushes and pull request edits that jobs made with their own token, which start no workflows.
+
+A relay records a change before the forge sees it. If the outcome is unknown, the record stays for OUTCOME_S_MAX, and
+a change that arrives later counts as a person's. Conversely, these changes by a person count as a job's:
+
+- After an unknown outcome: a push of the same commit to that ref, the next change to a branch or release that the job
+  wrote through the API, and the changes other than commits that pollers find in a pull request that the job edited.
+- Within OUTCOME_S_MAX of a job's push: publishing a job's draft for the pushed tag on Gitea or Forgejo, removing a
+  reviewer of the pull request or, with CODEOWNERS, requesting one, and retargeting or closing a pull request whose
+  base the job has deleted and recreated.
+- Within RETENTION_MS: the next change to a release that a job changed while it was not among the newest.
+"""
 
 import re
 from dataclasses import dataclass, field

@@ -72,6 +72,7 @@ class Subscription:
         """Return those moved workflows that are enabled on the forge again. Raise ApiError on failure.
 
         The forge has the last word, because this machine may not know of an undo. Ask after reading the event.
+        A workflow whose state the forge hides, with 403 or 404, runs here.
         """
         moved = [path for path in paths if self.get_mode(path) == "moved"]
         if not moved or self.api is None:

@@ -2,6 +2,7 @@
 
 A forge resolves names by rules of its own, and knows refs that the relay does not, such as those of forks. It therefore
 gets commit IDs and plain names, never the job's text.
+A release's `target_commitish` thus shows a commit ID, although a draft follows its branch until it is published.
 """
 
 from collections.abc import Mapping

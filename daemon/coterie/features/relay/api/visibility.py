@@ -1,4 +1,8 @@
-"""Reduces the forge's answers, which show what the credential's owner may see, to what the job may see."""
+"""Reduces the forge's answers, which show what the credential's owner may see, to what the job may see.
+
+Counts and page links still include what is removed. Gitea shows a pending review's summary to every reader, and thus
+to jobs.
+"""
 
 import json
 import re

@@ -1,6 +1,8 @@
 """Keeps a job's commit messages from changing the issues of other repositories, and from reopening pull requests.
 
 A forge applies keywords such as `Fixes owner/name#1` with the rights of the pusher, who is the credential's owner.
+Only the default keywords are known. A refusal tells the job that the credential can see the named repository. A Gitea
+repository that closes issues from any branch also applies the keywords of a person's commits when a job copies them.
 """
 
 from functools import partial
