@@ -2,6 +2,9 @@
 # short lease so that you can watch a failover. The command assigns their names, directories and sockets.
 listen:
   - /ip4/127.0.0.1/tcp/0
+public_network: false
+local_discovery: false
+port_mapping: false
 slots: 2
 lease_s: 3.0
 presence_interval_s: 1.0  # with more than ten peers: the number of peers divided by ten

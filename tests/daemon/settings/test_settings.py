@@ -62,6 +62,7 @@ def test_example_file_lists_every_setting_with_its_default() -> None:
 def test_testnet_listens_only_on_loopback() -> None:
     settings = load_settings(CONFIG / "testnet.yaml")
     assert all(address.startswith("/ip4/127.0.0.1/") for address in settings.listen)
+    assert not any((settings.uses_public_network(), settings.local_discovery, settings.port_mapping))
     assert settings.lease_s == 3.0
     assert settings.presence_interval_s < settings.lease_s
 

@@ -26,6 +26,9 @@ COTERIE_NAME = "testnet"
 # Matches config/testnet.yaml: loopback only, any free port, and a lease short enough to observe a failover.
 SETTINGS: dict[str, object] = {
     "listen": ["/ip4/127.0.0.1/tcp/0"],
+    "public_network": False,
+    "local_discovery": False,
+    "port_mapping": False,
     "slots": 2,
     "lease_s": 3.0,
     "presence_interval_s": 1.0,
