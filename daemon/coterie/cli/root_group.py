@@ -10,7 +10,7 @@ from coterie_protocols.errors import UserError
 
 EVERYDAY: Final = ("run", "submit", "watch", "list", "logs", "rerun", "dashboard", "status", "repository", "up")
 """The commands and aliases that the help lists first."""
-RARE: Final = ("blob", "bootstrap", "clock", "p2p", "p2p-workflow", "store", "testnet")
+RARE: Final = ("blob", "bootstrap", "p2p", "p2p-workflow", "store")
 """The commands that the help lists last, by name only."""
 
 

@@ -110,6 +110,7 @@ def test_rare_commands_are_listed_last_and_completed(capsys: pytest.CaptureFixtu
         main(["--help"])
     described, _, rest = capsys.readouterr().out.partition("Rarely needed")
     assert coterie.entries.keys() - set(re.findall(r"^  (\S+)", described, re.MULTILINE)) == set(RARE)
+    assert not {"testnet", "clock"} & set(RARE)
     assert set(RARE) <= set(re.findall(r"[\w-]+", rest))
     assert set(RARE) <= {item.value for item in coterie.shell_complete(click.Context(coterie), "")}
 
