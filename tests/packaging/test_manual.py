@@ -71,7 +71,8 @@ def test_links_in_the_readme_resolve():
 def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_github_is_untested():
     section = (ROOT / "README.md").read_text().partition("## Quick start\n")[2].partition("\n## ")[0]
     path, move, _ = section.partition("coterie repository migrate --move")
-    commands = re.findall(r"(?:^    |&& |`)(?:coterie|gh|git) ", path + move, re.MULTILINE)
+    commands = re.findall(r"(?:^|&& |`)(?:coterie|gh|git) ", path + move, re.MULTILINE)
+    assert re.search(r"^make demo .*\nmake test ", path, re.MULTILINE)
     assert move
     assert len(commands) <= 5
     assert re.search(r"GitHub\s+itself\s+is\s+\[?untested", section)

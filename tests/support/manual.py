@@ -2,6 +2,7 @@
 
 A `console` block has commands such as `alpha$ coterie list`, where the prompt names the machine. The lines after a
 command must occur in its output, and `…` stands for any text. A block after the words "as `PATH`:" is a file.
+`cd`, `export` and `unset` apply to the machine's later commands, if they are alone on their line.
 """
 
 import os
@@ -36,6 +37,7 @@ class Machine:
 
     def __init__(self, home: Path, overrides: Mapping[str, object]) -> None:
         self.home = self.directory = home
+        self.variables: dict[str, str] = {}
         settings = home / ".config/coterie/coterie.yaml"
         settings.parent.mkdir(parents=True)
         paths = {"name": home.name, "data_dir": str(home / "data"), "socket": str(home / "s")}
@@ -47,7 +49,7 @@ class Machine:
         return subprocess.run(
             ["bash", "-c", command],
             cwd=self.directory,
-            env=environment,
+            env=environment | self.variables,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -90,7 +92,14 @@ class Reader:
         if command.startswith("cd "):
             machine.directory /= command.removeprefix("cd ")
             return ""
-        result = machine.run(re.sub(r"\b[A-Z_]+\b", lambda word: self.placeholders.get(word[0], word[0]), command))
+        if command.startswith("unset "):
+            del machine.variables[command.removeprefix("unset ")]
+            return ""
+        filled = re.sub(r"\b[A-Z_]+\b", lambda word: self.placeholders.get(word[0], word[0]), command)
+        if export := re.fullmatch(r"export (\w+)=(\S+)", filled):
+            machine.variables[export[1]] = machine.run(f"printf %s {export[2]}").stdout
+            return ""
+        result = machine.run(filled)
         output = result.stdout + result.stderr
         assert result.returncode == 0, f"{command}\n{output}"
         if command.startswith("coterie invite"):
