@@ -36,6 +36,7 @@ from coterie.actions.sandbox.isolation.job_processes import (
 EngineChoice = Literal["auto", "podman", "docker", "none"]
 """The values of the `container_engine` setting."""
 PROBE_S_MAX: Final = 20.0
+"""If the engine does not answer this soon at startup, the daemon takes no container jobs until it restarts."""
 QUERY_S_MAX: Final = 60.0
 _PREFERENCE_ORDER: Final = ("podman", "docker")
 """Podman is preferred: when it is rootless, a container escape gains only the privileges of the daemon's user."""

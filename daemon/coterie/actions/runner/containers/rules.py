@@ -176,6 +176,7 @@ def find_refused_option(arguments: Sequence[str]) -> str:
 
 
 def _is_tmpfs_mount(text: str) -> bool:
+    # Without control groups, files in a container's tmpfs or /dev/shm count toward neither job_memory nor job_disk.
     fields = text.split(",")
     return "type=tmpfs" in fields and all(map(_TMPFS_FIELD.fullmatch, fields))
 

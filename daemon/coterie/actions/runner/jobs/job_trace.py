@@ -31,6 +31,7 @@ HEAD_TREE: Final = "tree of the pull request's head"
 OPT_OUT_VARIABLE: Final = "COTERIE_REUSE"
 IGNORE_GIT: Final = "ignore-git"
 GIT_ENTRIES_MAX: Final = 2000
+"""A job's result is not reusable if a checkout's .git has more entries, or is behind a symbolic link."""
 PROGRAM_BYTES_MAX: Final = 32 * 1024 * 1024
 LOOKUPS_MAX: Final = 1000
 UNKNOWN_IMAGES: Final = "its steps use containers whose images or layers cannot be compared"
