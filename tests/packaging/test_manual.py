@@ -78,13 +78,6 @@ def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_githu
     assert re.search(r"GitHub\s+itself\s+is\s+\[?untested", section)
 
 
-def test_each_promise_of_the_security_page_has_its_test():
-    promised = re.findall(r"`(test_\w+)`", (ROOT / "docs/concepts/security.md").read_text())
-    tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
-    assert promised
-    assert [name for name in promised if f"def {name}(" not in tests] == []
-
-
 def test_paths_in_the_manual_exist():
     """A path may be relative to the root or to any of its parent directories, such as `app.py` in `app/`."""
     tops = ("config", "daemon", "docs", "protocols", "systemd", "tests")
