@@ -656,7 +656,7 @@
         - test_snapshot_of_another_key_is_ignored
     - promise: >-
         Only an admin can prune old runs from the history. Other machines keep a run for a week after they received it,
-        or for their own `keep.days` if that is shorter, unless they [must catch up](../operation/disk.md). Pruning
+        or for their own `keep.days` if that is shorter, unless they [must catch up](../concepts/security.md#known-risks). Pruning
         never removes the list of machines or registered workflows.
       tests:
         - test_checkpoint_from_a_non_admin_is_ignored
@@ -969,8 +969,8 @@
         - test_a_release_creates_only_the_tag_that_the_relay_checked
         - test_releases_and_deletions_of_tags_take_turns
     - promise: >-
-        The token reveals no content of other private repositories, unless one [takes the repository's
-        name](../differences/forge.md) during the job.
+        The token reveals no content of other private repositories, unless one takes the repository's
+        name during the job.
       tests:
         - test_a_job_gets_another_repositorys_large_file_only_by_uploading_it
         - test_a_token_reveals_nothing_from_private_repositories_on_gitea

@@ -186,6 +186,7 @@ Polling and events:
     Pull requests that a poll reads among those opened and closed since the previous poll
   coterie.forge.repositories.forge_queries:RECENT_ITEMS: Newest releases that a poll checks for changes
   coterie.forge.repositories.forge_queries:RELEASES_MAX: New releases that a poll reads
+  coterie.forge.repositories.cursors:NOTE_CHARS_MAX: Full name of a ref. A push to a longer one starts nothing.
   coterie.forge.events.pushes:TAGS_PER_PUSH_MAX:
     Tags that appear or disappear between two polls. Above this, they start nothing.
   coterie.forge.repositories.recorder:FORGE_LAG_S:
