@@ -1,4 +1,7 @@
-"""The names under which people see the jobs of a run. Commands and routes identify a job by its ID."""
+"""The names under which people see the jobs of a run. Commands and routes identify a job by its ID.
+
+A job is shown by ID with `--placement run`, and as `ID (...)` until its matrix or environment is evaluated.
+"""
 
 from collections import Counter
 from collections.abc import Sequence

@@ -85,6 +85,7 @@ def _parse_comment(api: GitHubApi, document: Mapping[str, Any], skew_ms: int) ->
     command, user = parse_command(document.get("body") or ""), document.get("user") or {}
     # Gitea's own accounts have negative IDs, and a comment that it has imported names the importer as its user.
     is_person = user.get("type") != "Bot" and user.get("id", 0) > 0 and re.fullmatch(ACCOUNT_NAME, user["login"])
+    # Times are in whole seconds, so an edit within the second of the creation goes unnoticed.
     is_original = document["created_at"] == document["updated_at"] and not document.get("original_author")
     if command is None or not is_person or not is_original:
         return None

@@ -16,7 +16,7 @@ import apprise
 SEND_S_MAX: Final = 30.0
 UNSUPPORTED_URL_MESSAGE: Final = "Apprise does not support this URL; see https://appriseit.com/services"
 MARKDOWN_SERVICES: Final = frozenset(("Discord", "Fluxer", "Guilded", "Mattermost", "Revolt", "Ryver"))
-"""Services that render plain text as Markdown, and support backslash escapes."""
+"""Services that render plain text as Markdown, and support backslash escapes. Others, such as Zulip, apply it."""
 MARKDOWN_TITLE_SERVICES: Final = MARKDOWN_SERVICES | {"Power Automate / Workflows (for MSTeams)"}
 """Apprise escapes only the body of a Teams card."""
 _MARKDOWN_SYNTAX: Final = re.compile(r"[\\`*_\[\]~|#>]")

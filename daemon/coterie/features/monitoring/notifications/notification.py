@@ -46,7 +46,8 @@ class ChangeSummary:
     """A workflow that failed, was fixed or waits for approval, or whose reported run was cancelled after all.
 
     `title` is the run's title, and `workflow` is the file's path. `url` is the link to the run, if there is one. One of
-    the `approvers` must approve `waiting_job`.
+    the `approvers` must approve `waiting_job`. For a pull request, `commit` is its head, and `author` opened it.
+    `jobs_left_out` counts the failed jobs beyond `JOBS_MAX`.
     """
 
     result: Result

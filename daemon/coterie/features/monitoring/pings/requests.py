@@ -18,6 +18,7 @@ MESSAGE_BYTES_MAX: Final = 10_000
 PLACEHOLDER_CHARS_MAX: Final = 200
 """The maximum length of a message that is embedded in a URL."""
 PLACEHOLDERS: Final = ("workflow", "state", "status", "message", "rid", "ms")
+"""They replace the appended path and query. `workflow` is reduced to lowercase letters, digits and hyphens."""
 _PLACEHOLDER: Final = re.compile(r"\{(\w*)\}")
 
 
