@@ -206,13 +206,13 @@ def kill_holder(demo: Demo) -> None:
     if demo.killed is None and holder is not None:
         demo.killed = next(peer for peer in demo.peers if peer.id == holder)
         demo.log(f"$ kill -9 {demo.killed.pid}   # {demo.killed.name}, in the middle of {VICTIM_JOB}", "1;31")
-        demo.log("its lease is no longer renewed; when it expires, another peer restarts the job", "1;31")
+        demo.log("its lease is no longer renewed; when it expires, another machine restarts the job", "1;31")
         os.kill(demo.killed.pid, signal.SIGKILL)
 
 
 def print_table(demo: Demo, run: Run) -> None:
     """Print each job's result, peer and attempt."""
-    rows = [("JOB", "STATUS", "PEER", "ATTEMPT", "TOOK")]
+    rows = [("JOB", "STATUS", "MACHINE", "ATTEMPT", "TOOK")]
     for job in run["jobs"]:
         duration = _format_duration(job["started_at"], job["ended_at"])
         rows.append((job["id"], job["status"], demo.get_peer_name(job["peer"]), str(job["attempt"]), duration))
@@ -233,10 +233,10 @@ def check_result(demo: Demo, run: Run) -> int:
     attempts = {job["id"]: job["attempt"] for job in run["jobs"]}
     checks = {
         "the run succeeded": run["status"] == "success",
-        f"its jobs ran on {len(demo.holders)} peers": len(demo.holders) >= 2,
-        f"{demo.killed.name if demo.killed else 'no peer'} was killed": demo.killed is not None,
+        f"its jobs ran on {len(demo.holders)} machines": len(demo.holders) >= 2,
+        f"{demo.killed.name if demo.killed else 'no machine'} was killed": demo.killed is not None,
         f"{VICTIM_JOB} took {attempts[VICTIM_JOB]} attempts": attempts[VICTIM_JOB] >= 2,
-        "the surviving peers agree on the clock and the final result": wait_for_agreement(demo.get_survivors(), run),
+        "the surviving machines agree on the clock and the final result": wait_for_agreement(demo.get_survivors(), run),
     }
     print()
     for text, passed in checks.items():

@@ -96,7 +96,7 @@ def test_overview_shows_running_failed_and_waiting_runs_on_a_phone(daemon: Daemo
     assert "Sit" in result["running"]
     for text in ("ci <img src=x>", "Run <b>all</b>", "1 < 2", "a.py:41", "broken", "no such host"):
         assert text in result["failed"]
-    assert "no member offers the labels gpu" in result["waiting"]
+    assert "no machine offers the labels gpu" in result["waiting"]
     assert "Release?" in result["waiting"]
     assert result["markup"] == 0
 

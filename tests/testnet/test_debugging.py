@@ -90,7 +90,7 @@ def test_a_job_on_another_machine_is_inspected_fixed_and_retried(team: Team) -> 
         assert f"coterie shell {run[:12]} test" in team.laptop.run_command(*command).stdout
     until(team.admin.client.status, lambda status: status["pauses"], START_S_MAX)
     assert team.admin.run_command("shell", run, "test", "--", "true").code == 0
-    team.server.run_command("shell", run, "--", "true").assert_error(4, "only an admin or the member", "(laptop)")
+    team.server.run_command("shell", run, "--", "true").assert_error(4, "only an admin or the machine", "(laptop)")
     (team.tree / "answer.txt").write_text("fixed\n")
     retried = team.shell(run, "--retry", "--tree", team.tree)
     assert (retried.code, team.laptop.client.run(run)["status"]) == (0, "success"), retried
@@ -115,8 +115,8 @@ def test_an_agent_debugs_a_rerun_without_seeing_its_secrets(team: Team, monkeypa
 def test_a_member_cannot_attach_to_the_debug_run_of_another(team: Team) -> None:
     run = team.submit("--pause-on-failure", "--placement", "run", member=team.admin)
     until(team.laptop.client.status, lambda status: status["pauses"], START_S_MAX)
-    team.shell(run, "--", "true").assert_error(4, "only an admin or the member")
-    team.shell(run, "--fail").assert_error(4, "only an admin or the member")
+    team.shell(run, "--", "true").assert_error(4, "only an admin or the machine")
+    team.shell(run, "--fail").assert_error(4, "only an admin or the machine")
     assert team.admin.run_command("shell", run, "test", "--fail").code == 1
 
 

@@ -315,7 +315,7 @@ def test_observer_cannot_submit_and_job_waits_for_a_matching_label(cluster: Clus
     gpu_workflow = write_workflow(tmp_path, "gpu.yml", QUICK.replace("ubuntu-latest", "[self-hosted, gpu]"))
     run = founder.submit(gpu_workflow)
     job = founder.wait_for_run(run, lambda it: it["jobs"][0]["reason"])["jobs"][0]
-    assert (job["status"], job["reason"]) == ("queued", "no member offers the labels self-hosted, gpu")
+    assert (job["status"], job["reason"]) == ("queued", "no machine offers the labels self-hosted, gpu")
     seen = until(lambda: _find_run(observer, run), bool, 20)
     assert seen["status"] == "queued"
     observer.run_command("workflow", "cancel", run).assert_error(EXIT_NOT_ALLOWED)

@@ -75,7 +75,7 @@ def test_joining_peer_waits_until_a_member_is_reachable(
         until(lambda: is_joining(three), bool, 30)
         until(three.client.network, lambda view: "nothing listens" in view["verdict"]["troubles"][0]["what"], 30)
         three.run_command("status").assert_error(
-            75, "still looking for a member of office", "no response from", "coterie up"
+            75, "still looking for a machine in office", "no response from", "coterie up"
         )
         assert "waiting to join" in three.run_command("network", "status").stdout
         assert three.run_command("bootstrap", "history").code == 0

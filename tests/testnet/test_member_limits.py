@@ -54,6 +54,6 @@ def test_member_over_its_quota_is_rejected_while_others_are_served(tmp_path: Pat
                 lambda result: result.code != 0,  # once the quota status has propagated
                 30.0,
             )
-            rejection.assert_error(75, "you have reached your limits (host: ", "of the per-member disk quota of 2 MiB")
+            rejection.assert_error(75, "you have reached your limits (host: ", "of the per-machine disk quota of 2 MiB")
             stored = sum(file.stat().st_size for file in (host.data_dir / "blobs").rglob("baf*"))
             assert stored < DISK_QUOTA

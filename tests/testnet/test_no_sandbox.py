@@ -22,7 +22,7 @@ def test_required_sandbox_keeps_jobs_queued_until_it_is_available(tmp_path: Path
         status = daemon.start().wait_until_ready()
         assert (status["slots"], status["isolation"]["level"]) == (0, "none")
         run = daemon.submit(tmp_path / "ci.yml")
-        assert "no eligible member is accepting jobs" in daemon.client.run(run)["jobs"][0]["reason"]
+        assert "no eligible machine is accepting jobs" in daemon.client.run(run)["jobs"][0]["reason"]
         assert "requires a sandbox, but none is available" in daemon.stop().stderr
         daemon.wrapper = ()
         assert daemon.start().wait_until_ready()["isolation"]["level"] in ("bwrap", "landlock")

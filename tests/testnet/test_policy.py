@@ -62,7 +62,7 @@ def test_machine_does_not_run_jobs_that_its_policy_denies(
     result = first.run_command("workflow", "submit", denied, "--no-source")
     # The command also shows its progress if copying the run to the other machine takes over a second.
     assert [line for line in result.stderr.splitlines() if "to watch it" not in line and "stay on" not in line] == [
-        "warning: no member can run there:",
+        "warning: no machine can run there:",
         "  open: does not offer big",
         "  strict: policy: the repository github.com/other/app is not allowed by `repositories`",
     ]

@@ -43,7 +43,7 @@ _UNKNOWN_ORIGIN_ERROR: Final = NotAllowed(
 )
 _JOB_ORIGIN_ERROR: Final = NotAllowed(
     "job steps are not allowed to use the control socket",
-    "run the command outside a job: the socket grants this machine's permissions, and jobs may come from other members",
+    "run the command outside a job: the socket grants this machine's permissions, and jobs may come from others",
 )
 
 log = structlog.get_logger(__name__)

@@ -124,9 +124,9 @@ def _reject_repeated_join(data_dir: Path, certificate: Certificate) -> None:
     if membership.is_admitted and membership.coterie == certificate.coterie:
         raise UserError(
             f"this machine already belongs to {membership.coterie_name}",
-            "a recovery key admits only a new member; for the steps, run: coterie recovery status"
+            "a recovery key admits only a machine that is not a member yet; for the steps, run: coterie recovery status"
             if certificate.expires_ms == NEVER_EXPIRES_MS
-            else "start it with `coterie up`; if it finds no members, add a member's address to `bootstrap`; "
+            else "start it with `coterie up`; if it finds no other machine, add one's address to `bootstrap`; "
             "if it was removed, then run: coterie recovery status",
         )
 

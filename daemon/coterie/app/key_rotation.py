@@ -54,7 +54,7 @@ def renew_key(data_dir: Path, text: str, name: str | None, labels: tuple[str, ..
     if read_token(token).certificate.coterie != old_membership.coterie:
         raise UserError(
             "the invitation is for another coterie",
-            f"run `coterie invite` on a member of {old_membership.coterie_name}",
+            f"run `coterie invite` on a machine in {old_membership.coterie_name}",
         )
     archive_membership(data_dir)
     return join(data_dir, token, name, labels, slots)

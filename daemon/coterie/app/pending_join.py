@@ -134,7 +134,7 @@ class _JoinHandshake(NoPeerStore):
     """
 
     def __init__(self, membership: MembershipRecord, bootstrap_peers: frozenset[PeerId]) -> None:
-        self.activity = f"looking for a member of {membership.coterie_name or 'the coterie'}"
+        self.activity = f"looking for a machine in {membership.coterie_name or 'the coterie'}"
         self.known_members = {*membership.contacts, *bootstrap_peers}
         self._membership = membership
         self._joining_peer = JoiningPeer(membership.coterie, membership.events[0])
@@ -185,7 +185,7 @@ class _JoinHandshake(NoPeerStore):
             raise NotAllowed(
                 f"{self._membership.coterie_name or 'the coterie'} did not admit this machine: {rejection}",
                 "ask an admin for a new token (`coterie invite`), then run `coterie join TOKEN` here; "
-                "if no admin is left, run on a member: coterie recovery status",
+                "if no admin is left, run on any remaining machine: coterie recovery status",
             )
         pending = self._membership
         return build_membership(
@@ -205,18 +205,18 @@ class _JoinHandshake(NoPeerStore):
         is_inviter = any(
             isinstance(op, Join) and op.certificate.issuer == peer for op in self._membership.events[0].ops
         )
-        return "the inviting machine" if is_inviter else f"the member {shorten_peer_id(peer)}"
+        return "the inviting machine" if is_inviter else f"the machine {shorten_peer_id(peer)}"
 
     def build_pending_error(self, network: Libp2pNetwork) -> UserError:
         """Return an error that explains why this machine is not a member yet."""
         if self._has_reached_member:
             return TryLater(
-                f"still {self.activity}: a member responded but has not admitted this machine",
+                f"still {self.activity}: another machine responded but has not admitted this one",
                 "if this persists, the invitation may be used up; ask for a new one (coterie invite)",
             )
         troubles = self.build_view(network).verdict.troubles
         if not troubles:
-            hint = "add a member's address from its `coterie status` to the `bootstrap` setting"
+            hint = "add another machine's address from its `coterie status` to the `bootstrap` setting"
             return TryLater(f"still {self.activity}: no response from any address", hint)
         what = troubles[0].what.removesuffix(".")
         hint = f"{troubles[0].fix}; for details, run `coterie network status`"
@@ -246,7 +246,7 @@ def list_invitation_contacts(membership: MembershipRecord) -> tuple[KnownPeer, .
 @asynccontextmanager
 async def _reject_request(_peer: PeerId, _request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
     """Reject requests for blobs and logs."""
-    raise BadMessage("this peer has no data yet")
+    raise BadMessage("this machine has no data yet")
     yield
 
 

@@ -62,9 +62,9 @@ COMMANDS = {
         "invite": ("coterie.cli.cluster.peer:invite", "Print a token that lets another machine join."),
         "peer": (
             "coterie.cli.cluster.peer:peer",
-            "List, drain and remove members, and change their roles.",
+            "List, drain and remove machines, and change their roles.",
         ),
-        "voters": ("coterie.cli.cluster.voters:voters", "Show and choose the members that make results final."),
+        "voters": ("coterie.cli.cluster.voters:voters", "Show and choose the machines that make results final."),
         "recovery": (
             "coterie.cli.cluster.recovery:recovery",
             "Create a recovery key, and recover from the loss of admins or voters.",
@@ -90,7 +90,7 @@ COMMANDS = {
         "testnet": ("coterie.cli.admin.testnet:testnet", "Run a test coterie of several daemons on this machine."),
         "clock": (
             "coterie.cli.cluster.clock:clock",
-            "Show this peer's Merkle clock: heads, frontier, digest and event count.",
+            "Show this machine's Merkle clock: heads, frontier, digest and event count.",
         ),
         "store": ("coterie.cli.cluster.clock:store", "Verify the events stored on this machine."),
         "completion": (

@@ -307,7 +307,7 @@ class DaemonService:
 
     def _require_submitter(self) -> None:
         if not self._replica.local.may("submit"):
-            raise NotAllowed("this peer does not have the `submit` role", MISSING_ROLE_HINT)
+            raise NotAllowed("this machine does not have the `submit` role", MISSING_ROLE_HINT)
 
     def get_value_store(self, kind: Literal["secrets", "variables"]) -> Values:
         """Return this machine's store of secrets or variables."""

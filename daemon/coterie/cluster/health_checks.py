@@ -222,7 +222,7 @@ def check_draining(members: Sequence[MemberView]) -> Iterator[CheckView]:
     if any(member.state == "self" for member in draining):
         yield CheckView("draining", "warn", "this machine is draining", "to resume, run `coterie peer drain --end`")
     if others := [member.name for member in draining if member.state != "self"]:
-        message = f"other members are draining: {format_names(others)}"
+        message = f"other machines are draining: {format_names(others)}"
         yield CheckView("draining", "warn", message, "run `coterie status` on those machines")
 
 
@@ -230,7 +230,7 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
     """Report whether the other members are online and connected."""
     others = [member for member in members if member.state != "self"]
     connected = sum(member.connected for member in others)
-    message = f"{connected} of {len(others)} other members connected"
+    message = f"{connected} of {len(others)} other machines connected"
     if offline := [member.name for member in others if member.state in ("gone", "suspect")]:
         return CheckView(
             "members",
@@ -241,17 +241,17 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
     if others and not connected:
         fix = "run `coterie network status`"
         return CheckView("members", "warn", message, fix)
-    return CheckView("members", "ok", message if others else "no other members; add one with `coterie invite`")
+    return CheckView("members", "ok", message if others else "no other machines; add one with `coterie invite`")
 
 
 def check_voters(status: StatusView) -> Iterator[CheckView]:
     """Report whether results can become final and protected jobs can start."""
     if status.to_upgrade:
-        message = "results cannot become final, and jobs cannot be protected, while some members run an older release"
+        message = "results cannot become final, and jobs cannot be protected, while some machines run an older release"
         yield CheckView("voters", "warn", message, f"upgrade or remove {format_names(status.to_upgrade)}")
     elif status.lacks_history:
         message = "this machine has lost its history, so results stay provisional and protected jobs wait"
-        yield CheckView("voters", "warn", message, "start the other members, or run: coterie recovery status")
+        yield CheckView("voters", "warn", message, "start the other machines, or run: coterie recovery status")
     elif status.missing_voters:
         message = "no quorum: results stay provisional, and protected jobs wait"
         fix = (
@@ -271,16 +271,16 @@ def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:
     ahead_s = min(median_low(offsets), median_high(offsets), key=abs)  # if members disagree, trust the majority
     if abs(ahead_s) < CLOCK_SKEW_WARN_S:
         if wrong := [name for name, offset_s in measured if abs(offset_s) >= CLOCK_SKEW_WARN_S]:
-            message = f"the clocks of these members disagree with the others: {format_names(wrong)}"
+            message = f"the clocks of these machines disagree with the others: {format_names(wrong)}"
             yield CheckView("time", "warn", message, "run `timedatectl set-ntp true` on those machines")
         else:
             yield CheckView("time", "ok", "in sync")
         return
     message = (
         f"this machine's clock is {format_duration(abs(ahead_s))} "
-        f"{'behind' if ahead_s > 0 else 'ahead of'} the other members"
+        f"{'behind' if ahead_s > 0 else 'ahead of'} the other machines"
     )
-    yield CheckView("time", "warn", message, "run `timedatectl set-ntp true`, or check the other members' clocks")
+    yield CheckView("time", "warn", message, "run `timedatectl set-ntp true`, or check the other machines' clocks")
 
 
 def check_repositories(discovery: DiscoveryView, outages: Collection[str] = ()) -> Iterator[CheckView]:
@@ -312,7 +312,7 @@ def list_other_members(members: Sequence[MemberView]) -> list[Member]:
 def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckView]:
     """Report whether other members can connect. Problems are ignored while all members are connected."""
     if all_connected or verdict.reach in ("anywhere", "likely", "relayed"):
-        advice = f"; for members on other networks, {RELAY_HINT}" if verdict.reach == "nearby" else ""
+        advice = f"; for machines on other networks, {RELAY_HINT}" if verdict.reach == "nearby" else ""
         yield CheckView("network", "ok", verdict.how + advice)
         return
     for trouble in verdict.troubles:
@@ -322,9 +322,9 @@ def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckV
 def check_dht(report: NetworkReport) -> Iterator[CheckView]:
     """Warn if the DHT is enabled, but no IPFS node has responded since the daemon started searching."""
     if report.dht and not report.dht.peers and report.bootstrap and report.bootstrap.last_age_s is not None:
-        message = "no IPFS node responds, so members on other networks cannot be found through the DHT"
+        message = "no IPFS node responds, so machines on other networks cannot be found through the DHT"
         fix = (
-            "see `coterie bootstrap history`; list a reachable member in `bootstrap`, or your own node in `ipfs_nodes`"
+            "see `coterie bootstrap history`; list a reachable machine in `bootstrap`, or your own node in `ipfs_nodes`"
         )
         yield CheckView("ipfs nodes", "warn", message, fix)
 
@@ -333,5 +333,5 @@ def check_clock(clock: ClockView) -> CheckView:
     """Report whether any events are waiting for missing parents."""
     if clock.pending:
         message = f"{format_count(clock.pending, 'event')} waiting for missing parent events"
-        return CheckView("clock", "warn", message, "make sure that a peer with the missing events is online")
+        return CheckView("clock", "warn", message, "make sure that a machine with the missing events is online")
     return CheckView("clock", "ok", f"{format_count(clock.events, 'event')}, {format_count(len(clock.heads), 'head')}")

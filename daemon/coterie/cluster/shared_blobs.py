@@ -70,7 +70,7 @@ class SharedBlobs:
         try:
             cid = await self._blobs.add(chunks)
         except BadMessage as error:
-            raise UserError(str(error), "increase blob_bytes_max on every peer that should store the file") from None
+            raise UserError(str(error), "increase blob_bytes_max on every machine that should store the file") from None
         self._blobs.pin([cid])
         return cid, self._blobs.get_size(cid)
 
@@ -127,7 +127,7 @@ class SharedBlobs:
                 return await self._download_from_node(cid, node, exit_stack)
             except TryLater:
                 continue
-        raise NotFound(f"no reachable peer has the blob {cid}", "use --from to specify an IPFS node that has it")
+        raise NotFound(f"no reachable machine has the blob {cid}", "use --from to specify an IPFS node that has it")
 
     async def _download_from_node(self, cid: Cid, source: str, exit_stack: AsyncExitStack) -> Download:
         try:
@@ -151,7 +151,7 @@ async def _verify_stream(cid: Cid, first: bytes, remaining_chunks: AsyncIterator
         hasher.update(chunk)
         yield chunk
     if hasher.cid() != cid:
-        raise BadMessage(f"a member sent data that does not match {cid}")
+        raise BadMessage(f"a machine sent data that does not match {cid}")
 
 
 def parse_user_cid(text: str) -> Cid:

@@ -91,7 +91,7 @@ async def verify_blobs(blobs: Blobs, fetcher: BlobFetcher) -> tuple[int, tuple[s
         if blobs.has(cid) and not await blobs.verify(cid):
             try:
                 await fetcher.require((cid,), ())
-                problems.append(f"blob {cid} was damaged, and has been replaced with another member's copy")
+                problems.append(f"blob {cid} was damaged, and has been replaced with another machine's copy")
             except UserError as error:
                 problems.append(f"blob {cid} was damaged, and has been deleted: {error.message}")
     return len(cids), tuple(problems)

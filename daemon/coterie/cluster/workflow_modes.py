@@ -92,7 +92,7 @@ def require_support(node: Node) -> None:
     members = node.members
     if older := members.find_older_than(TRANSITIONS_VERSION):
         names = ", ".join(map(members.get_name, older))
-        raise UserError(f"these members have an older release, which runs every workflow: {names}", "upgrade them")
+        raise UserError(f"these machines have an older release, which runs every workflow: {names}", "upgrade them")
 
 
 async def write_modes(node: Node, repository_id: str, modes: Mapping[str, str]) -> None:

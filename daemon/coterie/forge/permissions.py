@@ -162,7 +162,7 @@ async def is_team_member(api: GitHubApi, team: str, person: Person) -> bool:
 async def resolve_approver(api: GitHubApi, text: str) -> str:
     """Return the entry in a list of approvers for `@login` or `@org/slug`. Raise UserError if there is none."""
     if (match := _APPROVER.fullmatch(text)) is None:
-        raise UserError(f"invalid approver {text[:80]!r}", "use a member's name, @LOGIN or @ORGANIZATION/TEAM")
+        raise UserError(f"invalid approver {text[:80]!r}", "use a machine's name, @LOGIN or @ORGANIZATION/TEAM")
     if match[2] and (path := await _find_team(api, text[1:])):
         if api.host.dialect.hides_permissions and not await _can_read_members(api, path):
             raise UserError(f"the token cannot read the members of {text[1:]}", _TEAM_HINT)

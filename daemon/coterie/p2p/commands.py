@@ -38,7 +38,7 @@ class JsonParamType(click.ParamType[Any, str]):
 def p2p() -> None:
     """Submit and track workflows with the commands of earlier peer-to-peer tools.
 
-    If a daemon is running, its coterie runs the workflows. P2P_PEER_ID sets this peer's name. P2P_DATA_DIR sets the
+    If a daemon is running, its coterie runs the workflows. P2P_PEER_ID sets this machine's name. P2P_DATA_DIR sets the
     state directory for workflows that client programs execute themselves.
     """
 
@@ -109,7 +109,7 @@ def status(socket: Path | None, as_json: bool, id: str) -> None:
 @workflow.command("list", epilog="Example:  coterie p2p workflow list --status failed")
 @daemon_options
 @single_option("--status", type=click.Choice(STATUSES), help="Filter by status.")
-@single_option("--peer-id", metavar="NAME", help="Filter by assigned peer.")
+@single_option("--peer-id", metavar="NAME", help="Filter by assigned machine.")
 def list_(socket: Path | None, as_json: bool, status: str | None, peer_id: str | None) -> None:
     """List workflows, oldest first."""
     workflows = _create_coordinator(socket).list_workflows(status, peer_id)
@@ -149,14 +149,14 @@ def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any
 
 @p2p.group("peer", cls=CommandGroup)
 def peer() -> None:
-    """List the coterie's members and record the names of other peers."""
+    """List the coterie's machines and record the names of others."""
 
 
 @peer.command("add", epilog="Example:  coterie p2p peer add laptop")
 @daemon_options
 @click.argument("name")
 def add(socket: Path | None, as_json: bool, name: str) -> None:
-    """Record the peer NAME and print how to make that machine a member."""
+    """Record the machine NAME and print how to add it to the coterie."""
     advice = _create_coordinator(socket).peers.add(name)
     if as_json:
         print_json({"schema": "coterie.p2p-peer/1", "peer_id": name, "member": not advice})
@@ -175,7 +175,7 @@ def remove(socket: Path | None, as_json: bool, name: str) -> None:
             raise UserError(
                 f"cannot remove {name}: it is a member of the coterie", "stop its daemon to keep it from receiving work"
             )
-        raise NotFound(f"peer {name!r} not found", "list peers with `coterie p2p peer list`")
+        raise NotFound(f"machine {name!r} not found", "list machines with `coterie p2p peer list`")
     if as_json:
         print_json({"schema": "coterie.p2p-peer/1", "peer_id": name, "member": False})
 
@@ -183,7 +183,7 @@ def remove(socket: Path | None, as_json: bool, name: str) -> None:
 @peer.command("list", epilog="Example:  coterie p2p peer list")
 @daemon_options
 def peers(socket: Path | None, as_json: bool) -> None:
-    """List all peers, this one first."""
+    """List all machines, this one first."""
     names = _create_coordinator(socket).peer_list
     if as_json:
         print_json({"schema": "coterie.p2p-peers/1", "count": len(names), "peers": names})
@@ -194,7 +194,7 @@ def peers(socket: Path | None, as_json: bool) -> None:
 @p2p.command("stats", epilog="Example:  coterie p2p stats --json")
 @daemon_options
 def stats(socket: Path | None, as_json: bool) -> None:
-    """Show workflow and peer counts."""
+    """Show workflow and machine counts."""
     counts = _create_coordinator(socket).get_stats()
     if as_json:
         print_json({"schema": "coterie.p2p-stats/1", **counts})

@@ -14,13 +14,13 @@ from coterie_protocols.errors import UserError
 DISK_FULL_HINT: Final = "free some space on that disk; to delete the files of old runs: coterie disk free 5GiB"
 """Ends with the command, so that options can be appended."""
 LOST_STORE_HINT: Final = (
-    "run `coterie up -d`, and the other members will resend the events; if there are none, first restore a backup "
+    "run `coterie up -d`, and the other machines will resend the events; if there are none, first restore a backup "
     "of this machine with `coterie restore FILE --replace`; without a backup, start the daemon and run: "
     "coterie recovery status"
 )
 LOST_IDENTITY_HINT: Final = (
-    "restore a backup of this machine with `coterie restore FILE --replace`, or join as a new member with an "
-    "invitation and `coterie join --replace TOKEN`; if no other member is left, start over with "
+    "restore a backup of this machine with `coterie restore FILE --replace`, or join as a new machine with an "
+    "invitation and `coterie join --replace TOKEN`; if no other machine is left, start over with "
     "`coterie init --replace`"
 )
 FULL_BELOW_BYTES: Final = 512 * 1024

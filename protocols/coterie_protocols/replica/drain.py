@@ -44,7 +44,7 @@ class DrainController:
 
     def _check_remote_drain(self, member: PeerId) -> UserError | None:
         if member not in self.state.members:
-            return NotFound(f"no member {member}", "see: coterie peer list")
+            return NotFound(f"no machine {member}", "see: coterie peer list")
         name = self.get_name(member)
         if not self.state.authority.has_role(self.me, "admin"):
             return NotAllowed(f"only an admin may drain or resume {name}", f"run this on {name}: coterie peer drain")

@@ -59,7 +59,7 @@ from coterie_protocols.sync.messages import (
 from coterie_protocols.sync.sync import StartupRecovery, SyncScheduler, build_sync_response
 
 RELEASE_TOO_OLD: Final = (
-    "the other members have pruned old history that this release of Coterie needs; upgrade Coterie on this machine"
+    "the other machines have pruned old history that this release of Coterie needs; upgrade Coterie on this machine"
 )
 
 NO_EFFECTIVE_CHECKPOINT: Final = (

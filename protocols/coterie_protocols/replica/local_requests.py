@@ -199,7 +199,7 @@ class LocalRequests:
         for transition in transitions:
             head = self._state.chains.get_head(transition.topic, transition.subject, self._state.authority)
             if transition.parent != (head.transition.id if head else ""):
-                raise OutdatedTransition(f"another member has just recorded a change of {transition.subject}")
+                raise OutdatedTransition(f"another machine has just recorded a change of {transition.subject}")
             if head is not None and not self._event_log.is_below_horizon(head.header):
                 events[head.header.cid] = None
         return list(events)
@@ -210,7 +210,7 @@ class LocalRequests:
         if self._state.authority.has_role(self._me, "work"):
             self._scheduler.candidates.workers.waiting[request.worker] = request.tags
         else:
-            error = NotAllowed("this peer does not have the work role", MISSING_ROLE_HINT)
+            error = NotAllowed("this machine does not have the work role", MISSING_ROLE_HINT)
         reaction.effects.append(Reply(request.request, None, error))
 
     def _reserve_combinations(self, ended: TaskEnded) -> TaskEnded:
@@ -293,7 +293,7 @@ def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable
     if isinstance(op, Note) and op.topic.startswith(SIGN_OUTS_TOPIC_PREFIX):
         role, is_allowed = "vouch", may_vouch(me, state.authority)
     if not is_allowed:
-        raise NotAllowed(f"this peer does not have the {role} role", MISSING_ROLE_HINT)
+        raise NotAllowed(f"this machine does not have the {role} role", MISSING_ROLE_HINT)
     if isinstance(op, Cancel) and state.run(op.run) is None:
         raise NotFound(f"no run {op.run}", "see: coterie workflow list")
     if isinstance(op, Unregister) and op.name not in state.registrations:

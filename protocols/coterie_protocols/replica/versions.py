@@ -59,7 +59,7 @@ class MemberVersions:
                 "an admin can add `vouch` to its roles with `coterie peer role`",
             )
         if self.find_outdated(PEOPLE_VERSION):  # they would ignore a person's cancellation, and fail an approved job
-            raise NotAllowed("people can act only once every member runs 0.4.0 or later", "see: coterie doctor")
+            raise NotAllowed("people can act only once every machine runs 0.4.0 or later", "see: coterie doctor")
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""

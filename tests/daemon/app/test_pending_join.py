@@ -26,7 +26,7 @@ def test_inviter_is_named_wherever_it_is_among_the_contacts(tmp_path: Path) -> N
     network = Mock(peer_id=invited.peer, report=lambda: Reporters().report((), connections))
     troubles = pending_join._JoinHandshake(invited, frozenset()).build_view(network).verdict.troubles
     assert [trouble.what.partition(":")[0] for trouble in troubles] == [
-        f"No response from the member …{other[-8:]}",
+        f"No response from the machine …{other[-8:]}",
         "No response from the inviting machine",
     ]
 

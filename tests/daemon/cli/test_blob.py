@@ -119,7 +119,7 @@ def test_failed_download_writes_nothing(cli: Cli, sources: BlobSources, tmp_path
 
 def test_reports_a_blob_that_is_not_found(cli: Cli, tmp_path: Path) -> None:
     result = cli("blob", "get", compute_file_cid(b"nowhere"), "-o", "got")
-    assert (result.code, "no reachable peer has the blob" in result.err, "--from" in result.err) == (5, True, True)
+    assert (result.code, "no reachable machine has the blob" in result.err, "--from" in result.err) == (5, True, True)
     assert not (tmp_path / "got").exists()
 
 

@@ -50,7 +50,7 @@ def test_json_output_is_a_single_document_on_stdout(cli: Cli, command: str, sche
 def test_status_shows_a_summary(cli: Cli) -> None:
     result = cli("status")
     assert result.code == 0
-    assert "alpha is up: 1 of 1 other members connected, 1 of 2 slots free" in result.out
+    assert "alpha is up: 1 of 1 other machines connected, 1 of 2 slots free" in result.out
     assert PEER in result.out
     assert "1,204 events" in result.out
     assert "up 1 h 2 min" in result.out
@@ -68,7 +68,7 @@ def test_last_refers_to_a_newer_local_run(cli: Cli, workflow: Path, monkeypatch:
 
 def test_peer_list_prints_a_table(cli: Cli) -> None:
     lines = cli("peer", "list").out.splitlines()
-    assert lines[0].split()[:3] == ["NAME", "PEER", "STATE"]
+    assert lines[0].split()[:4] == ["NAME", "PEER", "ID", "STATE"]
     assert lines[2].split()[:3] == ["beta", f"…{OTHER[-8:]}", "online"]
     assert lines[3:] == ["an invitation for 1 machine admitted 2 during a network partition: alpha, beta"]
 

@@ -101,7 +101,7 @@ def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
         "       then run `coterie restart`, and replace unused invitations;",
         "       or enable UPnP;",
         '       or add a relay on port 443 (see "Run a relay" in docs/operation/network.md)',
-        "! No other member is connected.",
+        "! No other machine is connected.",
         "  fix: run `coterie bootstrap history` to see the failed attempts",
     ]
     assert "  discovery  reached nobody, too few members; next attempt in 21 s" in lines

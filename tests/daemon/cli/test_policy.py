@@ -145,5 +145,5 @@ def test_doctor_reports_submitters_that_are_not_members() -> None:
     (check,) = check_policy(PolicyConfig(submitters=("a", "12D2"), pinned=True), members)
     assert (check.level, check.value) == ("ok", "configured: submitters, pinned")
     (check,) = check_policy(PolicyConfig(submitters=("a", "b", "c")), members)
-    assert (check.level, check.value) == ("warn", "several members are named b; no member is named c")
+    assert (check.level, check.value) == ("warn", "several machines are named b; no machine is named c")
     assert [finding.level for finding in check_policy(PolicyConfig(submitters=("c",)), [])] == ["ok"]

@@ -60,5 +60,5 @@ def test_recovery_does_not_ask_to_start_a_voter_that_was_removed(
     monkeypatch.setattr(Client, "members", lambda _: {"members": [member]})
     membership.voters = VotersView((VoterView("attic", "attic", reachable=False),), has_quorum=False, named=False)
     output = cli("recovery", "status").out
-    assert "Start the other members" not in output
+    assert "Start the other machines" not in output
     assert "replaced automatically" in output

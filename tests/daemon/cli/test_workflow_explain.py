@@ -91,7 +91,7 @@ NO_GPU = {"why": "does not offer gpu", "peers": [PEER, OTHER, "x", "y", "z"], "c
                     "b", "queued", reason="no", refused_by=[{"why": "policy: no", "peers": [PEER], "count": 1}, NO_GPU]
                 )
             ],
-            "no member may run it:\nalpha: policy: no\nalpha, beta, x, y, z and 995 more: does not offer gpu",
+            "no machine may run it:\nalpha: policy: no\nalpha, beta, x, y, z and 995 more: does not offer gpu",
         ),
         ([make_job_document("b", "queued")], "about to be claimed"),
         ([make_job_document("b", "queued", reason="no company")], "no company"),
@@ -125,7 +125,7 @@ def test_run_is_explained_in_the_same_format(cli: Cli, api: FakeExecutionApi) ->
     lines = cli("workflow", "explain", RUN).lines
     assert lines[0] == "● running  b  attempt 2"
     assert lines[1].startswith("    running on alpha since ")
-    assert lines[1].endswith("at step 'Compile', attempt 2 (an earlier one failed or its peer was lost)")
+    assert lines[1].endswith("at step 'Compile', attempt 2 (an earlier one failed or its machine was lost)")
     assert lines[2:] == ["· waiting  c", "    waiting for b (running)"]
     assert cli("workflow", "explain", RUN, "--json").json()["schema"] == "coterie.run-explanation/1"
     assert cli("workflow", "explain", RUN, "nope").code == 5

@@ -131,7 +131,7 @@ async def test_approvers_must_be_members_with_the_work_role(tmp_path: Path) -> N
     async with harness.peer_harness.start():
         environment = EnvironmentView("prod", "", ("main",), (), (key(2).peer_id, "peer 2"))
         assert harness.service.environments.set(environment).approvers == (key(2).peer_id,)
-        for approver, message in (("unknown", "member 'unknown' not found"), ("peer 3", "`work` role")):
+        for approver, message in (("unknown", "machine 'unknown' not found"), ("peer 3", "`work` role")):
             with pytest.raises(UserError, match=message):
                 harness.service.environments.set(replace(environment, approvers=(approver,)))
 

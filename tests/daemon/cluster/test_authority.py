@@ -60,7 +60,7 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
     assert all("give Dependabot's jobs shared secrets" in check for check in checks)
     document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
     assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
-    assert ("older members do not enforce" in fork.authority) == (version < VERSION)
+    assert ("older machines do not enforce" in fork.authority) == (version < VERSION)
 
 
 @pytest.mark.parametrize(

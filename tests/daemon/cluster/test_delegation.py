@@ -132,7 +132,7 @@ async def test_a_submitter_cannot_hide_behind_another_requester(tmp_path: Path, 
         op = await submitter.harness.submitter.build_op(
             replace(PLAIN, file=APPROVAL_FILE), None, TriggerKey("app-id/fork-approval", "pull_request/1"), FETCHED
         )
-        assert service.run(await write_ended(submitter, op)).authority.startswith("files that a member submitted")
+        assert service.run(await write_ended(submitter, op)).authority.startswith("files that a machine submitted")
 
 
 async def test_the_authority_names_the_cache_scopes_and_everyone_who_asked(
@@ -178,7 +178,7 @@ async def test_a_request_to_approve_a_fork_names_the_older_members(tmp_path: Pat
             replace(PLAIN, file=APPROVAL_FILE), None, TriggerKey("app-id/fork-approval", "pull_request/1"), FETCHED
         )
         view = admin.harness.service.run(await write_ended(admin, op))
-    assert "a read-only token (older members do not enforce these limits)" in view.authority
+    assert "a read-only token (older machines do not enforce these limits)" in view.authority
     assert "outside the strict sandbox" in "".join(view.warnings)
 
 

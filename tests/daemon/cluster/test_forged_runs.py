@@ -104,7 +104,7 @@ async def test_a_submitter_cannot_make_its_run_look_harmless(tmp_path: Path, aut
     async with team.start(SUBMITTER) as submitter:
         op = await submitter.harness.submitter.build_op(PLAIN, None)
         forged = await write_ended(submitter, replace(op, facts=replace(op.facts, untrusted="fork")))
-        assert submitter.harness.service.run(forged).authority.startswith("files that a member submitted")
+        assert submitter.harness.service.run(forged).authority.startswith("files that a machine submitted")
 
 
 async def test_only_a_poller_gives_a_run_a_place_among_the_deployments_of_a_ref(

@@ -58,10 +58,10 @@ def test_a_duplicate_identity_fails_the_check() -> None:
 
 def test_long_member_lists_are_truncated() -> None:
     check = check_members(make_members(1000, state="gone", connected=False))
-    assert check.value == "0 of 1000 other members connected; offline: m0, m1, m2, m3, m4 and 995 more"
+    assert check.value == "0 of 1000 other machines connected; offline: m0, m1, m2, m3, m4 and 995 more"
     [draining] = check_draining(make_members(7, draining=True))
-    assert draining.value == "other members are draining: m0, m1, m2, m3, m4 and 2 more"
-    assert check_members([ALPHA]).value == "no other members; add one with `coterie invite`"
+    assert draining.value == "other machines are draining: m0, m1, m2, m3, m4 and 2 more"
+    assert check_members([ALPHA]).value == "no other machines; add one with `coterie invite`"
 
 
 @pytest.mark.parametrize(
@@ -70,9 +70,9 @@ def test_long_member_lists_are_truncated() -> None:
         ([], None),
         ([None], None),
         ([0.4, None, -2.0], "in sync"),
-        ([7200.0], "this machine's clock is 2 h behind the other members"),
-        ([-300.0, -301.0, 0.0], "this machine's clock is 5 min ahead of the other members"),
-        ([7200.0, 0.1], "the clocks of these members disagree with the others: beta"),
+        ([7200.0], "this machine's clock is 2 h behind the other machines"),
+        ([-300.0, -301.0, 0.0], "this machine's clock is 5 min ahead of the other machines"),
+        ([7200.0, 0.1], "the clocks of these machines disagree with the others: beta"),
     ],
 )
 def test_clock_skew_is_measured_against_the_majority(ahead_s: list[float | None], expected: str | None) -> None:

@@ -63,7 +63,7 @@ def test_a_member_whose_release_needs_pruned_events_is_outdated(harness: Replica
     harness.announce(2, version=1)
     assert describe_outdated_members(harness.replica) == {
         key(2).peer_id: (
-            "peer 2 receives no runs: its release of Coterie needs history that the other members have pruned"
+            "peer 2 receives no runs: its release of Coterie needs history that the other machines have pruned"
         )
     }
 

@@ -29,8 +29,8 @@ def test_a_run_is_rejected_when_every_eligible_machine_is_at_its_limit() -> None
         require_capacity(RUN, harness.replica)
     assert caught.value.message == (
         "no machine can accept t now: you have reached your limits "
-        "(peer 2: 3 MiB of the per-member disk quota of 3 MiB is used; "
-        "peer 3: 2,100 tasks are queued, and the per-member limit is 2,000)"
+        "(peer 2: 3 MiB of the per-machine disk quota of 3 MiB is used; "
+        "peer 3: 2,100 tasks are queued, and the per-machine limit is 2,000)"
     )
     assert "coterie workflow cancel" in caught.value.hint
     assert "owner" in caught.value.hint

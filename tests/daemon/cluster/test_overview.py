@@ -199,9 +199,9 @@ async def test_the_snapshot_omits_jobs_that_only_wait_for_their_needs(history: R
     run = history.run(submit(spec("build", labels=["gpu"]), spec("test", "build")))
     overview = history.overview()
     [job] = (await overview.get_snapshot()).waiting
-    assert (job.run, job.job, job.why) == (run, "build", "no member offers the labels gpu")
+    assert (job.run, job.job, job.why) == (run, "build", "no machine offers the labels gpu")
     [build, test] = overview.explain(run).jobs
-    assert build.why == "no member may run it:\nhome: does not offer gpu\npeer 2: is offline and joined without gpu"
+    assert build.why == "no machine may run it:\nhome: does not offer gpu\npeer 2: is offline and joined without gpu"
     assert {machine.why for machine in build.machines} == {"is offline and joined without gpu", "does not offer gpu"}
     assert test.why == "waiting for build (queued)"
 

@@ -79,7 +79,7 @@ def test_a_run_gets_the_secrets_it_uses_and_explicit_values_win(tmp_path: Path) 
     sealed = stores.seal_secrets(find_secret_usage([text]), {"a": "given"}, submitter, [worker.peer_id])
     assert open_sealed_untrusted(sealed, submitter, worker) == {"": {"A": "given"}, "prod": {"C": "C-prod"}}
     assert stores.seal_secrets(find_secret_usage(["jobs: {}"]), {"a": "given"}, submitter, [worker.peer_id]) == ""
-    with pytest.raises(UserError, match="no member has the `work` role"):
+    with pytest.raises(UserError, match="no machine has the `work` role"):
         stores.seal_secrets(find_secret_usage([text]), {}, submitter, [])
 
 

@@ -89,7 +89,7 @@ def test_an_unclaimed_run_is_queued() -> None:
 
 def test_a_job_with_unmatched_labels_lists_them() -> None:
     job = RunScenario(submit(spec("t", labels=("gpu", "Linux"))), labels=("linux",)).build_job_view()
-    assert (job.status, job.reason) == ("queued", "no member offers the labels gpu, Linux")
+    assert (job.status, job.reason) == ("queued", "no machine offers the labels gpu, Linux")
 
 
 def test_a_job_without_eligible_members_lists_each_reason() -> None:
@@ -109,7 +109,7 @@ def test_a_job_without_eligible_members_lists_each_reason() -> None:
     assert (job.refused_by, job.reason) == ((), "")
     harness.replica.presence.record_announcement(OTHER, replace(announcement, number=2, leaving=True), 2.0)
     (job,) = build_run_view(harness.replica, run, {}).jobs
-    assert (job.refused_by, job.reason) == ((), "all eligible members are offline: box")
+    assert (job.refused_by, job.reason) == ((), "all eligible machines are offline: box")
 
 
 def test_a_member_without_slots_is_listed_as_an_obstacle() -> None:
@@ -127,7 +127,7 @@ def test_a_member_without_slots_is_listed_as_an_obstacle() -> None:
         ObstacleView("policy: the event push is not allowed by `events`", (ME,), 1),
         ObstacleView("is not accepting jobs: run `coterie status` on it", (OTHER,), 1),
     )
-    assert "no member may run it" in job.reason
+    assert "no machine may run it" in job.reason
 
 
 def test_obstacles_are_reported_before_approval() -> None:
@@ -155,7 +155,7 @@ def test_a_member_without_slots_does_not_hide_an_offline_member() -> None:
     run = harness.replica.state.run(scenario.run)
     assert run is not None
     (job,) = build_run_view(harness.replica, run, {}).jobs
-    assert job.reason == "all eligible members are offline: box"
+    assert job.reason == "all eligible machines are offline: box"
 
 
 def test_a_job_reports_that_no_slots_are_free(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,7 +166,7 @@ def test_a_job_reports_that_no_slots_are_free(monkeypatch: pytest.MonkeyPatch) -
     run = harness.replica.state.run(scenario.run)
     assert run is not None
     (job,) = build_run_view(harness.replica, run, {}).jobs
-    assert (job.status, job.reason) == ("queued", "no free slots on the 2 eligible members")
+    assert (job.status, job.reason) == ("queued", "no free slots on the 2 eligible machines")
 
 
 def test_free_slots_of_an_offline_machine_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,7 +189,7 @@ def test_the_only_eligible_machine_is_named(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_a_job_reports_that_no_member_accepts_jobs() -> None:
     job = RunScenario(submit(), slots=0).build_job_view()
-    assert (job.status, job.reason) == ("queued", "no eligible member is accepting jobs: run `coterie status` on each")
+    assert (job.status, job.reason) == ("queued", "no eligible machine is accepting jobs: run `coterie status` on each")
 
 
 def test_a_job_waits_for_its_needs() -> None:

@@ -53,7 +53,7 @@ def test_workflow_lifecycle(local_cli: Cli) -> None:
         ("p2p workflow submit none.yml", 2, "No such file"),
         ("p2p workflow submit scrape.yml --inputs [1]", 2, "--inputs must be a JSON object"),
         ("p2p workflow submit scrape.yml --inputs {", 2, "is not valid JSON"),
-        ("p2p peer remove none", 5, "peer 'none' not found"),
+        ("p2p peer remove none", 5, "machine 'none' not found"),
         ("p2p peer remove cli-peer", 2, "cannot remove cli-peer: it is a member"),
         ("p2p-workflow complete --task-id none", 5, "task 'none' is not held by this worker"),
         ("p2p-workflow submit --task-id a --priority 11", 2, "11 is not in the range"),

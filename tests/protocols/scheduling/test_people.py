@@ -75,7 +75,7 @@ def test_a_person_approves_only_by_their_id_or_team(approver: str, person: Perso
     assert (runs.get_approval(runs.get(run), "deploy") is not None) == counts
 
 
-@pytest.mark.parametrize(("me", "message"), [(2, "may not act on behalf"), (1, "every member runs 0.4.0")])
+@pytest.mark.parametrize(("me", "message"), [(2, "may not act on behalf"), (1, "every machine runs 0.4.0")])
 def test_nothing_is_written_for_a_person_without_the_role_or_with_older_members(me: int, message: str) -> None:
     pen = EventBuilder()
     pen.join(2)

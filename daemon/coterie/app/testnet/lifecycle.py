@@ -83,7 +83,7 @@ def find_live_client(state: TestnetState) -> Client:
     for peer in state.peers:
         if find_process(peer) is not None:
             return Client(Path(peer.socket))
-    raise TryLater(f"no peer of the testnet in {state.dir} is running", "remove it with: coterie testnet down")
+    raise TryLater(f"no machine of the testnet in {state.dir} is running", "remove it with: coterie testnet down")
 
 
 def _start(
@@ -110,7 +110,7 @@ def _start(
             joined = join(Path(peer.dir), token, peer.name, settings.list_offered_labels(), settings.slots)
             state = _launch(state, peer, str(joined.peer), config)
         _wait_ready(state.peers, deadline)
-    report("waiting for the peers to converge")
+    report("waiting for the machines to converge")
     _wait_converged(state.peers, deadline)
     return state
 
@@ -133,7 +133,7 @@ def _wait_converged(peers: Sequence[PeerState], deadline: float) -> None:
         )
         return all_connected and len({status["digest"] for status in statuses}) == 1
 
-    _wait(agreed, peers, deadline, "the peers did not converge")
+    _wait(agreed, peers, deadline, "the machines did not converge")
 
 
 def _wait(done: Callable[[], bool], peers: Sequence[PeerState], deadline: float, message: str) -> None:

@@ -56,7 +56,7 @@ def restore(as_json: bool, data_dir: Path | None, replace: bool, archive: Path) 
     """Restore this machine from a `coterie backup` archive.
 
     Stop the daemon first. Settings are restored too, unless --data-dir is set. On its next start, the daemon fetches
-    newer events from other members before it writes any.
+    newer events from other machines before it writes any.
     """
     from coterie.app.backup.contents import find_settings_path, resolve_restore_dir, restore_settings
     from coterie.app.backup.restore import read_manifest, restore_backup

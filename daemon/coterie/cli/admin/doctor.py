@@ -30,12 +30,11 @@ def doctor(
     if as_json:
         print_json({"schema": "coterie.doctor/1", "checks": [check.as_document() for check in checks]})
     else:
-        width = max(len(check.name) for check in checks)
-        for check in checks:
+        labels = [check.name.replace("members", "machines") for check in checks]  # programs rely on the JSON names
+        width = max(map(len, labels))
+        for check, label in zip(checks, labels, strict=True):
             symbol, color = LEVEL_SYMBOLS[check.level]
-            print_text(
-                f"{colorize(symbol, color)} {check.name.ljust(width)}  {wrap_to_terminal(check.value, width + 4)}"
-            )
+            print_text(f"{colorize(symbol, color)} {label.ljust(width)}  {wrap_to_terminal(check.value, width + 4)}")
             if check.fix:
                 print_text(f"  {' ' * width}  {colorize('fix:', 'cyan')} {wrap_to_terminal(check.fix, width + 9)}")
     context.exit(EXIT_UNHEALTHY if any(check.level == "fail" for check in checks) else 0)

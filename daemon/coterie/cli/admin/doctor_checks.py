@@ -212,7 +212,7 @@ def check_network_key(settings: Settings) -> Iterator[Check]:
     try:
         read_network_key(file)
     except UserError as error:
-        yield Check("network key", "fail", error.message, error.hint or "copy the key file from another member")
+        yield Check("network key", "fail", error.message, error.hint or "copy the key file from another machine")
     else:
         yield check_permissions("network key", file, 0o600)
 
@@ -229,7 +229,7 @@ def check_name_server(settings: Settings, file: Path = RESOLV_CONF) -> Iterator[
         has_name_server = False
     if not has_name_server:
         fix = "connect this machine to a network, or set dns_server; local jobs are not affected"
-        yield Check("name server", "warn", f"none in {file}: members can be reached only by IP address", fix)
+        yield Check("name server", "warn", f"none in {file}: machines can be reached only by IP address", fix)
 
 
 def check_policy(policy: PolicyConfig, members: Sequence[MemberDocument]) -> Iterator[Check]:
@@ -242,7 +242,7 @@ def check_policy(policy: PolicyConfig, members: Sequence[MemberDocument]) -> Ite
     unresolved = [name for name in policy.submitters or () if identifiers and identifiers.count(name) != 1]
     if unresolved:
         problems = [
-            f"{'several members are' if name in identifiers else 'no member is'} named {name}" for name in unresolved
+            f"{'several machines are' if name in identifiers else 'no machine is'} named {name}" for name in unresolved
         ]
         yield Check("policy", "warn", "; ".join(problems), "use peer IDs in `submitters`: coterie peer list --json")
     elif keys:

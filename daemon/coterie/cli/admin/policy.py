@@ -123,7 +123,7 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
             for shell in shells
         ]
         print_text("")
-        _print_records(["attached", "member", "job", "run", "action"], rows)
+        _print_records(["attached", "machine", "job", "run", "action"], rows)
     if (since or "") < audit_log["kept_since"]:
         print_message(
             f"the audit log starts at {_format_local_time(audit_log['kept_since'])}; earlier jobs are not recorded"

@@ -38,7 +38,7 @@ def check_workflow_file(
 ) -> PolicyCheckResult:
     """Evaluate the file in the working tree. Raise UserError if it is not a valid GitHub Actions workflow."""
     if is_engine_workflow(file):
-        raise UserError(f"{file} is not a GitHub Actions workflow", "policies apply only to jobs that members submit")
+        raise UserError(f"{file} is not a GitHub Actions workflow", "policies apply only to jobs that machines submit")
     policy, git = settings.policy.to_policy(), _read_git_facts(file, repository, ref)
     workflow = read_workflow(file, event, {}, False, git)
     files = {**read_called_workflows(find_source_root(file), workflow.text), workflow.plan.file: workflow.text}

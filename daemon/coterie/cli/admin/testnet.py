@@ -16,7 +16,7 @@ EXIT_DEAD = 1
 EXIT_INTERRUPTED = 130
 
 peers_option = click.option(
-    "--peers", default=3, show_default=True, type=click.IntRange(1, PEERS_MAX), help="Number of peers."
+    "--peers", default=3, show_default=True, type=click.IntRange(1, PEERS_MAX), help="Number of machines."
 )
 dir_option = click.option(
     "--dir",
@@ -25,7 +25,7 @@ dir_option = click.option(
     metavar="DIR",
     help="Testnet directory  [default: in your state directory]",
 )
-slots_option = click.option("--slots", type=click.IntRange(0, 1024), help="Concurrent tasks per peer  [default: 2]")
+slots_option = click.option("--slots", type=click.IntRange(0, 1024), help="Concurrent tasks per machine  [default: 2]")
 lease_option = click.option("--lease", "lease_s", type=float, metavar="SECONDS", help="Lease duration  [default: 3]")
 
 
@@ -60,7 +60,7 @@ def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lea
 @dir_option
 @click.pass_context
 def status(context: click.Context, /, as_json: bool, directory: Path | None) -> None:
-    """List the testnet's peers.
+    """List the testnet's machines.
 
     Exits with 1 if any of them is dead.
     """
@@ -85,7 +85,7 @@ def down(as_json: bool, directory: Path | None) -> None:
             {"schema": "coterie.testnet-down/1", "dir": str(stopped.dir), "stopped": names, "killed": list(killed)}
         )
         return
-    print_message(f"stopped {len(stopped.peers)} peers in {stopped.dir}")
+    print_message(f"stopped {len(stopped.peers)} machines in {stopped.dir}")
     if killed:
         print_message(f"{colorize('warning:', 'yellow')} killed after failing to stop: {', '.join(killed)}")
 
@@ -160,7 +160,7 @@ def _print_testnet(document: Document, as_json: bool) -> None:
         print_json(document)
         return
     print_table(
-        ["name", "peer", "pid", "state", "connected", "digest", "socket"], list(map(_format_row, document["peers"]))
+        ["name", "peer ID", "pid", "state", "connected", "digest", "socket"], list(map(_format_row, document["peers"]))
     )
 
 

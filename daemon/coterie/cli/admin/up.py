@@ -25,7 +25,7 @@ STOP_TIMEOUT_S = 20.0
 @data_dir_option
 @click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Path of the control socket.")
 @config_option
-@click.option("--name", help="Name of this peer.")
+@click.option("--name", help="Name of this machine.")
 @click.option("--listen", multiple=True, metavar="MULTIADDR", help="Address to listen on (repeatable).")
 @click.option("--announce", multiple=True, metavar="MULTIADDR", help="Address to advertise instead (repeatable).")
 @click.option("--label", "labels", multiple=True, help="Offer this runs-on label (repeatable).")
@@ -35,7 +35,7 @@ STOP_TIMEOUT_S = 20.0
     "lease_s",
     type=float,
     metavar="SECONDS",
-    help="How long a claim stays valid without a heartbeat from its peer.",
+    help="How long a claim stays valid without a heartbeat from its machine.",
 )
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]))
 @click.option("--log-format", type=click.Choice(["auto", "json", "console"]))

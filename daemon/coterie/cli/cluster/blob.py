@@ -29,7 +29,7 @@ PROGRESS_INTERVAL_S: Final = 0.2
 def blob() -> None:
     """Store and fetch files by CID.
 
-    The CIDs are IPFS-compatible: an IPFS node listed in `blob_readers` can fetch blobs from this peer.
+    The CIDs are IPFS-compatible: an IPFS node listed in `blob_readers` can fetch blobs from this machine.
     """
 
 
@@ -46,7 +46,7 @@ def blob() -> None:
 def get(socket: Path | None, as_json: bool, cid: str, output: Path | None, source: str | None) -> None:
     """Fetch the file with the given CID.
 
-    The file comes from this machine, another member, or an IPFS node. Nothing is written unless the transfer completes.
+    The file comes from this machine, another one, or an IPFS node. Nothing is written unless the transfer completes.
     """
     if output is None and (as_json or sys.stdout.isatty()):
         raise UserError("cannot print a file to the terminal or as JSON", "use -o FILE, or pipe the output")
@@ -70,7 +70,7 @@ def get(socket: Path | None, as_json: bool, cid: str, output: Path | None, sourc
 @daemon_options
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 def put(socket: Path | None, as_json: bool, file: Path) -> None:
-    """Store FILE on this machine and print its CID, which any member can fetch."""
+    """Store FILE on this machine and print its CID, which any machine in the coterie can fetch."""
     document = get_client(socket).put_blob(file)
     if as_json:
         print_json(document)

@@ -19,9 +19,9 @@ EXIT_DAMAGED = 1
 @click.command("clock", epilog="Example:  coterie clock --json | jq -r .digest")
 @daemon_options
 def clock(socket: Path | None, as_json: bool) -> None:
-    """Show this peer's Merkle clock: heads, frontier, digest and event count.
+    """Show this machine's Merkle clock: heads, frontier, digest and event count.
 
-    Two peers with the same digest have identical state. Digests can differ while one peer still has older runs, as is
+    Two machines with the same digest have identical state. Digests can differ while one still has older runs, as is
     usual in a machine's first week.
     """
     client = get_client(socket)
@@ -65,7 +65,7 @@ def store() -> None:
 def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
     """Verify every stored event and blob, rebuild the derived state, and compare digests.
 
-    A damaged blob is deleted, and fetched again if another member has it. Exits with 1 if a problem is found.
+    A damaged blob is deleted, and fetched again if another machine has it. Exits with 1 if a problem is found.
     """
     document: VerifyDocument = get_client(socket).post("/v1/store/verify", timeout_s=VERIFY_TIMEOUT_S)
     problems: list[str] = document["problems"]
@@ -80,7 +80,7 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
         for problem in problems:
             print_text(f"{colorize('✗', 'red')} {problem}")
         hint = (
-            "stop the daemon and restore coterie.db, or rejoin and sync from other members"
+            "stop the daemon and restore coterie.db, or rejoin and sync from other machines"
             if len(problems) > document.get("damaged_blobs", 0)
             else "check the disk with `dmesg`; to recreate a deleted blob, submit or rerun its workflow"
         )

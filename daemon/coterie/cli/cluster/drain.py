@@ -28,7 +28,7 @@ POLL_INTERVAL_S = 1.0
 def drain(socket: Path | None, as_json: bool, no_wait: bool, keep: bool, end: bool, name: str) -> None:
     """Stop accepting new work and wait for running tasks to finish.
 
-    Drains this machine, or the member NAME (admins only). The machine accepts work again when its daemon restarts.
+    Drains this machine, or the machine NAME (admins only). The machine accepts work again when its daemon restarts.
     """
     if end and (keep or no_wait):
         raise UserError("--end cannot be combined with --keep or --no-wait", "coterie peer drain --end")

@@ -52,7 +52,7 @@ def environment() -> None:
 @environment.command(
     "set",
     cls=AdvisedCommand,
-    advice=("expected only one environment name", "use --branch PATTERN or --approver MEMBER for the rules"),
+    advice=("expected only one environment name", "use --branch PATTERN or --approver MACHINE for the rules"),
     epilog="""\b
 Example:   coterie environment set production --branch main --tag 'v*' --protected
            coterie environment set production --branch main --approver desk --approver @acme/ops
@@ -68,7 +68,7 @@ Example:   coterie environment set production --branch main --tag 'v*' --protect
     "approvers",
     multiple=True,
     metavar="NAME",
-    help="Require approval from this member, or from the forge's @LOGIN or @ORGANIZATION/TEAM. "
+    help="Require approval from the machine NAME, or from the forge's @LOGIN or @ORGANIZATION/TEAM. "
     "If repeated, any one of them can approve.",
 )
 @click.option("--prevent-self-review", is_flag=True, help="Let nobody approve a run that they started or pushed.")

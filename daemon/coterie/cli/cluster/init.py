@@ -138,7 +138,7 @@ def print_recovery_key_advice() -> None:
 @click.argument("token", metavar="TOKEN", nargs=-1, required=True)
 @data_dir_option
 @config_option
-@click.option("--name", help="Name of this peer  [default: the hostname]")
+@click.option("--name", help="Name of this machine  [default: the hostname]")
 @click.option("--label", "labels", multiple=True, help="Offer this runs-on label (repeatable).")
 @click.option("--slots", type=int, help="Maximum number of concurrent tasks.")
 @click.option("--detach", "-d", is_flag=True, help="Also start the daemon in the background.")
@@ -194,12 +194,12 @@ def join(
 @click.argument("token", metavar="[TOKEN]", nargs=-1)
 @data_dir_option
 @config_option
-@click.option("--name", help="Name of this peer  [default: the hostname]")
+@click.option("--name", help="Name of this machine  [default: the hostname]")
 def renew(as_json: bool, token: tuple[str, ...], config: Path | None, data_dir: Path | None, name: str | None) -> None:
     """Give this machine a new key, if another machine has the same one.
 
     This happens when a disk is cloned, or a backup is restored while the original is still running. Stop the daemon
-    first. This machine becomes a new member, and the other one keeps the old key.
+    first. This machine joins under a new peer ID, and the other one keeps the old key.
 
     Unless this machine joined as an admin, pass a TOKEN from an admin's `coterie invite`. Use `-` to read it from
     stdin.
@@ -235,7 +235,7 @@ def print_network_exposure(settings: "Settings", file: Path | None = None) -> No
         "advertise itself on the local network": "local_discovery: false"
         if is_open and settings.local_discovery
         else "",
-        "discover members through public IPFS nodes": "public_network: false" if settings.uses_public_network() else "",
+        "find machines through public IPFS nodes": "public_network: false" if settings.uses_public_network() else "",
     }
     enabled = {behavior: opt_out for behavior, opt_out in behaviors.items() if opt_out}
     if not enabled:

@@ -28,7 +28,7 @@ ROLES = ("admin", "submit", "work", "observe")
 yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
 _reason_option = click.option("--reason", default="", help="Reason, which is sent with the removal notice.")
 _since_option = click.option(
-    "--since", default="", metavar="EVENT", help="Invalidate the member's actions from this event or run onward."
+    "--since", default="", metavar="EVENT", help="Invalidate the machine's actions from this event or run onward."
 )
 
 
@@ -40,7 +40,7 @@ def _add_removal_options(command: Command) -> Command:
 @click.command("remove", epilog="Example:  coterie peer remove laptop --reason 'stolen on Monday'")
 @_add_removal_options
 def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
-    """Remove the member NAME immediately and permanently.
+    """Remove the machine NAME immediately and permanently.
 
     Its finished results are kept, its running tasks move to other machines, and its unused invitations are revoked. If
     its key was compromised, use --since to invalidate everything it did from that event or run onward.
@@ -62,7 +62,7 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
 @click.command("replace", epilog="Example:  coterie peer replace laptop | ssh new-laptop coterie join -")
 @_add_removal_options
 def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
-    """Remove the member NAME and print an invitation for its replacement.
+    """Remove the machine NAME and print an invitation for its replacement.
 
     The new machine inherits the name, roles and labels that NAME was invited with.
     """
@@ -122,7 +122,7 @@ def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
 @text_argument("name")
 @click.argument("roles", nargs=-1, required=True, type=click.Choice((*ROLES, "vouch")))
 def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) -> None:
-    """Set the roles of the member NAME, replacing its current roles.
+    """Set the roles of the machine NAME, replacing its current roles.
 
     The new roles apply to everything it does from now on. With `vouch`, it can act on behalf of people, as admins can.
     """

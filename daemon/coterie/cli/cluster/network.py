@@ -58,7 +58,7 @@ def network() -> None:
 @network.command("status", epilog="Example:  coterie network status --json | jq -r .verdict.reach")
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
-    """Show whether other peers can reach this one, the path to each member, and how to fix problems."""
+    """Show whether other machines can reach this one, the path to each, and how to fix problems."""
     client = get_client(socket)
     document = client.network(recheck=True)
     if as_json:
@@ -129,8 +129,8 @@ def _format_members(
     report: NetworkReportDocument, others: int, names: Mapping[str, str], *, is_joining: bool
 ) -> Iterator[Line]:
     connections = report["connections"]
-    summary = f"{len(connections['members'])} of {others} connected" if others else "no other members yet"
-    yield "members", f"{summary}; this machine is waiting to join" if is_joining else summary
+    summary = f"{len(connections['members'])} of {others} connected" if others else "no other machines yet"
+    yield "machines", f"{summary}; this machine is waiting to join" if is_joining else summary
     relayed = report["relay"]["peers"] if report["relay"] else ()
     paths = {peer: "relayed" if peer in relayed else "direct" for peer in connections["members"]}  # an older daemon
     paths |= {path["peer"]: _format_path(path, names) for path in connections.get("paths", ())}
@@ -141,7 +141,7 @@ def _format_members(
     if len(paths) > len(rows):
         yield "", f"and {len(paths) - len(rows)} more; use --json to see all"
     if non_members := report["connections"]["strangers"]:
-        yield "non-members", f"{format_count(non_members, 'peer')} of other networks, used to discover members"
+        yield "other peers", f"{format_count(non_members, 'peer')} of other networks, used to discover machines"
     if report["relay"] and report["relay"]["serving"]:
         yield "relaying", f"for {format_count(report['relay']['serving'], 'peer')}"
 

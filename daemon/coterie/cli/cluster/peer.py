@@ -28,14 +28,14 @@ VALID_S_MAX = 366 * 86_400
 
 @click.group("peer", cls=CommandGroup)
 def peer() -> None:
-    """List, drain and remove members, and change their roles."""
+    """List, drain and remove machines, and change their roles."""
 
 
 @peer.command("list", epilog="Example:  coterie peer list --json | jq -r '.members[].peer'")
 @daemon_options
-@click.option("--all", "with_former", is_flag=True, help="Include members that left or were removed.")
+@click.option("--all", "with_former", is_flag=True, help="Include machines that left or were removed.")
 def list_(socket: Path | None, as_json: bool, with_former: bool) -> None:
-    """List the members as seen by this peer, starting with itself."""
+    """List the machines as this one sees them, starting with itself."""
     document = get_client(socket).members()
     if as_json:
         print_json(document)
@@ -49,7 +49,7 @@ def list_(socket: Path | None, as_json: bool, with_former: bool) -> None:
 def _print_members(document: "MembersDocument", with_former: bool) -> None:
     """Print one line per member. On a terminal, which is too narrow for them, the resources get their own table."""
     members = document["members"]
-    header = ["name", "peer", "state", "seen", "slots", "roles", "labels"]
+    header = ["name", "peer ID", "state", "seen", "slots", "roles", "labels"]
     rows = [
         *(_format_row(member) for member in members),
         *(_format_former_row(former, document) for former in document.get("former", ()) if with_former),

@@ -54,7 +54,7 @@ def new(socket: Path | None, as_json: bool) -> None:
 @recovery.command("status", epilog="Example:  coterie recovery status")
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
-    """Show which members are offline, and the commands to run if they are lost for good.
+    """Show which machines are offline, and the commands to run if they are lost for good.
 
     This command changes nothing.
     """
@@ -70,7 +70,9 @@ def status(socket: Path | None, as_json: bool) -> None:
         return
     if removal := status.get("unverified_removal"):
         print_text(flatten_line(removal))
-        print_text("This machine cannot verify that, so it still runs jobs. Ask that member's owner to confirm it.")
+        print_text(
+            "This machine cannot verify that, so it still runs jobs. Ask the other machine's owner to confirm it."
+        )
         _print_procedures(procedures)
         return
     admins = [member["name"] for member in members if "admin" in member["roles"]]
@@ -78,21 +80,21 @@ def status(socket: Path | None, as_json: bool) -> None:
     if offline:
         print_text(flatten_line(f"offline: {format_names(offline)}"))
     if status.get("lacks_history"):
-        print_text("this machine has lost its history; other members resend it when they connect")
+        print_text("this machine has lost its history; other machines resend it when they connect")
         print_text("If none does, set the shared secrets, environment rules and repositories again after the recovery.")
     elif not offline and not lacks_voter:
-        print_text("all members are online, so there is nothing to recover")
+        print_text("all machines are online, so there is nothing to recover")
         if voters and voters[0]["peer"] != status["peer"]:  # only the first voter knows that it has lost its history
             print_text(
                 flatten_line(f"If results stay provisional, run on {voters[0]['name']}: coterie recovery status")
             )
         return
     if offline or status.get("lacks_history"):
-        print_text("Start the other members if you can. If none will return, choose one of these procedures.")
+        print_text("Start the other machines if you can. If none will return, choose one of these procedures.")
     else:
-        print_text("All members are online. A voter that was removed is normally replaced automatically, in seconds.")
+        print_text("All machines are online. A voter that was removed is normally replaced automatically, in seconds.")
         print_text("If this message persists, choose one of these procedures.")
-    print_text("Then run this command again, because one procedure may not be enough if several members are lost.")
+    print_text("Then run this command again, because one procedure may not be enough if several machines are lost.")
     _print_procedures(procedures)
 
 
@@ -122,7 +124,7 @@ def plan_recovery(
     if admins and voters and status.get("missing_voters"):
         yield Procedure(f"To regain a quorum, on {admins[0]}", force)
     if admins and offline:
-        yield Procedure(f"To remove the members that are lost, on {admins[0]}", _list_removals(offline))
+        yield Procedure(f"To remove the machines that are lost, on {admins[0]}", _list_removals(offline))
     # A member learns that another voter was restored only by asking for its vote.
     if admins and voters and lacks_voter and not status.get("missing_voters"):
         yield Procedure(f"Only if results stay provisional because a voter was restored, on {admins[0]}", force)

@@ -70,7 +70,7 @@ VALUE_CHARS_SHOWN = 60
 def secret() -> None:
     """Set, list and remove secrets.
 
-    A run carries only the secrets that its workflow references, encrypted for the members that can run it. Secrets are
+    A run carries only the secrets that its workflow references, encrypted for the machines that can run it. Secrets are
     masked in logs.
     """
 
@@ -257,7 +257,7 @@ def _remove_value(
 @repository_option
 @text_argument("name")
 def share_secret(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
-    """Share the local secret NAME with the coterie. Every member that runs jobs can then decrypt it."""
+    """Share the local secret NAME with the coterie. Every machine that runs jobs can then decrypt it."""
     client = get_client(socket)
     _report_value(
         client, "secret", client.share_value("secret", name, environment, parse_repository_option(repository)), as_json
@@ -270,7 +270,7 @@ def share_secret(socket: Path | None, as_json: bool, environment: str, repositor
 @repository_option
 @text_argument("name")
 def share_variable(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
-    """Share the local variable NAME with the coterie. Every member can then read it."""
+    """Share the local variable NAME with the coterie. Every machine can then read it."""
     client = get_client(socket)
     document = client.share_value("variable", name, environment, parse_repository_option(repository))
     _report_value(client, "variable", document, as_json)

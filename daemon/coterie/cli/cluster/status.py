@@ -55,9 +55,9 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
 def _print_status(status: StatusDocument, network: str) -> None:
     is_only_member = status["members"] == 1
     connections = (
-        "no other members"
+        "no other machines"
         if is_only_member
-        else f"{status['connected']} of {status['members'] - 1} other members connected"
+        else f"{status['connected']} of {status['members'] - 1} other machines connected"
     )
     free = f"{status['free']} of {format_count(status['slots'], 'slot')} free"
     print_text(
@@ -69,7 +69,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "draining": "not accepting new work until `coterie peer drain --end`" if status.get("draining") else "",
             "paused": f"not accepting new jobs: {status['paused']}" if status.get("paused") else "",
             "duplicate key": flatten_line(status.get("twin", "")),
-            "peer": status["peer"],
+            "peer ID": status["peer"],
             "roles": ", ".join(status["roles"]),
             "labels": ", ".join(status["labels"]),
             "addresses": "  ".join(status["addresses"]),
@@ -106,9 +106,9 @@ def _format_singleton_tasks(names: Sequence[str]) -> str:
 def _format_voters(status: StatusDocument) -> str:
     """Name the voters, or the reason why results cannot become final."""
     if outdated := status.get("to_upgrade"):
-        return flatten_line(f"results cannot become final until these members are upgraded: {format_names(outdated)}")
+        return flatten_line(f"results cannot become final until these machines are upgraded: {format_names(outdated)}")
     if status.get("lacks_history"):
-        return "this machine has lost its history, and does not vote until another member resends it"
+        return "this machine has lost its history, and does not vote until another one resends it"
     missing = status.get("missing_voters")
     problem = f"; no quorum, so results are provisional; unreachable: {format_names(missing)}" if missing else ""
     return flatten_line(", ".join(status.get("voters", ())) + problem)

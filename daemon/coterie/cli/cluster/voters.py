@@ -29,10 +29,10 @@ _FORCE_QUESTION = (
 
 @click.group("voters", cls=CommandGroup)
 def voters() -> None:
-    """Show and choose the members that make results final.
+    """Show and choose the machines that make results final.
 
     Final results and protected jobs need a quorum: more than half of the voters, or exactly half including the first.
-    By default, the voters are the five most senior members with the work role.
+    By default, the voters are the five most senior machines with the work role.
     """
 
 
@@ -49,7 +49,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
 @yes_option
 @click.argument("names", nargs=-1, required=True)
 def set_(socket: Path | None, as_json: bool, force: bool, yes: bool, names: tuple[str, ...]) -> None:
-    """Make the members NAMES the voters. The first one breaks ties.
+    """Make the machines NAMES the voters. The first one breaks ties.
 
     Choose machines that are always on, such as the one server among several laptops.
     """
@@ -95,5 +95,5 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
         print_message(LOST_ADMIN_HINT)
     if document["outdated"]:
         print_message(
-            f"new runs do not become final until these members are upgraded: {', '.join(document['outdated'])}"
+            f"new runs do not become final until these machines are upgraded: {', '.join(document['outdated'])}"
         )

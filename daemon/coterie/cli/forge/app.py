@@ -28,8 +28,8 @@ INSTALLATION_INTERVAL_S: Final = 2.0
 @click.option("--runners", is_flag=True, help="Also let the App register self-hosted runners.")
 @click.option("--sign-in", is_flag=True, help="Also let people sign in with the App, at the URL in `run_links`.")
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="Loopback port for the browser  [default: any]")
-@click.option("--give", metavar="MEMBER", help="Instead of creating an App, give this machine's key to a member.")
-@click.option("--withdraw", metavar="MEMBER", help="Make a member stop using the key that it was given.")
+@click.option("--give", metavar="MACHINE", help="Instead of creating an App, give this machine's key to another.")
+@click.option("--withdraw", metavar="MACHINE", help="Make a machine stop using the key that it was given.")
 @config_option
 @daemon_options
 def app(
@@ -46,7 +46,7 @@ def app(
     """Create a GitHub App for ORGANIZATION, or for your own account, and use it instead of a personal token.
 
     GitHub asks for confirmation in your browser, and then which repositories the App may access. Its key stays on this
-    machine, unless an admin gives it to another member.
+    machine, unless an admin gives it to another one.
     """
     if give is None and withdraw is None:
         from coterie.forge.hosts import parse_host, parse_owner

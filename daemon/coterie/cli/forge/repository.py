@@ -104,7 +104,7 @@ def add(
         print_message("only this machine can poll it; run the same command on another so that it can take over")
     if document.get("is_public"):
         print_message(
-            "it is public: approved pull requests from forks run on any member, in the strict sandbox; "
+            "it is public: approved pull requests from forks run on any machine, in the strict sandbox; "
             "a machine refuses them with `policy: {untrusted: false}`"
         )
     _print_warnings(document)

@@ -24,7 +24,7 @@ from coterie.formats.documents import (
 def status(socket: Path | None, as_json: bool) -> None:
     """Show the polling status of owners and repositories.
 
-    One member polls on behalf of the coterie. The next poll time and any errors are shown only on that member.
+    One machine polls on behalf of the coterie. The next poll time and any errors are shown only on that machine.
     """
     client = get_client(socket)
     document: DiscoveryDocument = client.get("/v1/github")

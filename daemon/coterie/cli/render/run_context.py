@@ -32,7 +32,7 @@ def format_request(run: RunDocument, row: RunRowDocument | None) -> Iterator[str
     if requester := row.get("requested_by"):
         yield flatten_line(f"requested by {requester}")
     if inputs is None:
-        yield "inputs unknown: no reachable member has the run's plan"
+        yield "inputs unknown: no reachable machine has the run's plan"
     for name, value in (inputs or {}).items():
         yield f"input {quote_exactly(name)}: {quote_exactly(value)}"
 

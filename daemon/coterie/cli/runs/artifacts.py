@@ -40,7 +40,7 @@ def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
 def download(socket: Path | None, as_json: bool, run: str, name: str | None, output: Path) -> None:
     """Download the artifact NAME of RUN, or all its artifacts.
 
-    Artifacts are fetched from any peer that has them. Without NAME, each is extracted into its own subdirectory.
+    Artifacts are fetched from any machine that has them. Without NAME, each is extracted into its own subdirectory.
     """
     from coterie.formats.artifact_file import plan_artifact_dirs
 

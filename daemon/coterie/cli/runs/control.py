@@ -21,11 +21,11 @@ ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
 @click.command("cancel", epilog="Example:  coterie workflow cancel 3fk2 --reason 'wrong branch'")
 @daemon_options
 @run_argument
-@click.option("--reason", default="", help="Reason, shown to other members.")
+@click.option("--reason", default="", help="Reason, shown to the whole coterie.")
 def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
     """Cancel a run.
 
-    Its running jobs stop on every peer. Only jobs with `if: always()` or `if: cancelled()` still run; cancel the run
+    Its running jobs stop on every machine. Only jobs with `if: always()` or `if: cancelled()` still run; cancel the run
     again to stop them too. For an execution, the command waits until it has stopped. A run that has already finished is
     left unchanged.
 
@@ -84,14 +84,14 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
 @optional_run_argument
 @click.option("--job", multiple=True, help="Only this job (repeatable)  [default: all that this machine can approve]")
 @click.option("--reject", is_flag=True, help="Reject the jobs, which fails them.")
-@click.option("--comment", default="", help="Comment, shown to other members.")
+@click.option("--comment", default="", help="Comment, shown to the whole coterie.")
 def approve(
     socket: Path | None, as_json: bool, run: str | None, job: tuple[str, ...], reject: bool, comment: str
 ) -> None:
     """Approve or reject the jobs of RUN that are waiting for approval.
 
     RUN can be omitted if only one run is waiting for this machine's approval, unless it is a fork's commit.
-    Configure approvers with `coterie environment set NAME --approver MEMBER`.
+    Configure approvers with `coterie environment set NAME --approver MACHINE`.
 
     `coterie status RUN` shows who requested the run, and its inputs.
     """

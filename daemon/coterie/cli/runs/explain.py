@@ -117,7 +117,7 @@ def _format_reason(job: JobDocument, jobs: Sequence[JobDocument], members: Membe
     names = map_peer_names(members)
     location = f" on {names.get(job['peer'], job['peer'])}" if job["peer"] else ""
     attempt_note = (
-        f", attempt {job['attempt']} (an earlier one failed or its peer was lost)" if job["attempt"] > 1 else ""
+        f", attempt {job['attempt']} (an earlier one failed or its machine was lost)" if job["attempt"] > 1 else ""
     )
     placement_note = f"\n{note}" if (note := job.get("placement_note")) else ""
     match job["status"]:

@@ -56,7 +56,7 @@ def rerun(
     """Rerun a finished RUN as a new run.
 
     Prints the new run's ID. It uses the same source tree, inputs, event, variables and secrets, so submit again to pick
-    up code changes. Any member can rerun a run. If this machine cannot decrypt the secrets, pass them with --secret.
+    up code changes. Any machine can rerun a run. If this machine cannot decrypt the secrets, pass them with --secret.
 
     With --debug, the run gets only the secrets that you would get by submitting it, and reports no result.
 

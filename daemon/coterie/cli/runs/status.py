@@ -203,8 +203,8 @@ def print_run(
         print_text(colorize(f"  attempt {run['run_attempt']}: rerun of {shorten_run_id(original)}", "dim"))
     print_tests(tests)
     print()
-    headings = ["job", "status", "peer", "attempt", "duration", "note"]
-    print_table(headings, [_format_row(job, names) for job in list_shown_jobs(run)], spare=["attempt", "peer"])
+    headings = ["job", "status", "machine", "attempt", "duration", "note"]
+    print_table(headings, [_format_row(job, names) for job in list_shown_jobs(run)], spare=["attempt", "machine"])
     print_omissions(run)
     for line in format_rejected_jobs(run, names):
         print_note(line)
@@ -255,7 +255,7 @@ def format_rejected_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator
         if reasons := tuple(describe_rejections(job, names)):
             jobs_by_reasons.setdefault(reasons, []).append(name_job(job))
     for reasons, jobs in jobs_by_reasons.items():
-        yield f"no member can run {format_names(jobs)}:"
+        yield f"no machine can run {format_names(jobs)}:"
         yield from (f"  {reason}" for reason in reasons)
     if jobs_by_reasons:
         from coterie_protocols.workflow.planning.run_options import is_other_platform

@@ -162,7 +162,7 @@ def _find_last(client: Client) -> RunOrExecutionDocument:
             break
     candidates: list[RunOrExecutionDocument] = [*own_runs, *list_executions(client, 1)]
     if not candidates:
-        raise NotFound("no run has been started from this machine yet", "to see other members' runs: coterie list")
+        raise NotFound("no run has been started from this machine yet", "to see other machines' runs: coterie list")
     return max(candidates, key=get_creation_time)
 
 

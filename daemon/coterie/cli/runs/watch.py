@@ -131,8 +131,8 @@ def _watch_target(client: Client, target: RunOrExecutionDocument, as_json: bool,
         return watch_execution(client, target["id"], as_json)
     if until_final and target.get("finality") == "unsupported" and "folder" not in target:
         raise UserError(
-            "this run cannot become final, because a member ran an older release when it was submitted",
-            "upgrade the members that `coterie status` names and rerun it, or omit --final",
+            "this run cannot become final, because a machine ran an older release when it was submitted",
+            "upgrade the machines that `coterie status` names and rerun it, or omit --final",
         )
     return watch_run(client, target["run"], as_json, until_final=until_final)
 

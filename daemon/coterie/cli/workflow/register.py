@@ -36,7 +36,7 @@ from coterie_protocols.errors import UserError
     type=click.Choice(["skip", "latest", "all"]),
     default="latest",
     show_default=True,
-    help="Which scheduled runs to catch up on after all peers were offline.",
+    help="Which scheduled runs to catch up on after all machines were offline.",
 )
 @click.option(
     "--overlap",
@@ -68,7 +68,7 @@ def register(
     """Register FILE to run on its schedule and events.
 
     The workflow starts on its `schedule`, when other workflows start or finish (`workflow_run`), and on matching events
-    from `coterie workflow trigger`. Each occurrence starts one run in the whole coterie, whichever peers are online.
+    from `coterie workflow trigger`. Each occurrence starts one run in the whole coterie, whichever machines are online.
 
     The file and its source tree are stored as they are now, so register again after a change. To follow the
     repository's commits instead, use `coterie repository add`.

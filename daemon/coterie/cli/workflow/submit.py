@@ -66,7 +66,7 @@ def task_options(command: Command) -> Command:
             type=click.Choice(["job", "run"]),
             default="job",
             show_default=True,
-            help="Schedule each job separately, or the whole run on one peer.",
+            help="Schedule each job separately, or the whole run on one machine.",
         ),
         click.option(
             "--retries",
@@ -122,7 +122,7 @@ def submit(
     (default: push).
 
     A `coterie: 1` file runs on this machine's daemon. With --placement, it runs on the coterie instead: each step on
-    any peer (job), or all steps on one peer (run). --key applies only to these files. --event, --payload, --retries,
+    any machine (job), or all steps on one (run). --key applies only to these files. --event, --payload, --retries,
     --care, secrets and variables apply only to GitHub Actions workflows.
 
     Secrets and variables on the command line override those set with `coterie secret` and `coterie variable`.

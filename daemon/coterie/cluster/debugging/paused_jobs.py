@@ -92,7 +92,7 @@ class PausedJobs:
             raise NotAllowed("attaching needs the `submit` role, which you no longer have", "ask an admin for it")
         if not is_admin and member != requester:
             raise NotAllowed(
-                f"only an admin or the member that requested this debug run ({members.get_name(requester)}) can attach",
+                f"only an admin or the machine that requested the debug run ({members.get_name(requester)}) can attach",
                 "when the run has finished, start your own: coterie rerun RUN --failed --debug",
             )
         # A shell runs any code, so even an admin must be among the members whose code this machine accepts.

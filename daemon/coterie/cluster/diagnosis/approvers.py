@@ -8,7 +8,7 @@ from coterie_protocols.clock.ops import Role
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.names import PeerId
 
-NEW_APPROVERS_HINT: Final = "repeat `coterie environment set NAME` with its rules and a new `--approver MEMBER`"
+NEW_APPROVERS_HINT: Final = "repeat `coterie environment set NAME` with its rules and a new `--approver MACHINE`"
 _APPROVER_ROLE: Final[Role] = "work"
 
 Peer = TypeVar("Peer", bound=str)

@@ -89,7 +89,7 @@ def explain_authority(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger
 def _format_older_workers_caveat(replica: ReplicaQueries) -> str:
     members = replica.members
     has_older_worker = any(members.may(peer, "work") for peer in members.find_older_than(UNTRUSTED_CODE_VERSION))
-    return " (older members do not enforce these limits)" if has_older_worker else ""
+    return " (older machines do not enforce these limits)" if has_older_worker else ""
 
 
 def name_requesters(replica: ReplicaQueries, run_id: RunId, trigger: PlannedTrigger | None) -> str:
@@ -125,7 +125,7 @@ def list_authority_warnings(replica: ReplicaQueries, run: Run, trigger: PlannedT
     is_debug = run.submission is not None and run.submission.op.is_debug  # never reported, whoever requested it
     if is_automatic and not is_debug and not replica.runs.is_faithful_rerun(run):
         warnings.append(
-            "this rerun is not reported to the forge, because a member with only the `submit` role changed the run's "
+            "this rerun is not reported to the forge, because a machine with only the `submit` role changed the run's "
             f"secrets or files, or reran a job with an environment; rerun {original.id} on an admin's or a poller's "
             "machine"
         )

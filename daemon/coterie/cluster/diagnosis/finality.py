@@ -20,7 +20,7 @@ def explain_finality(replica: ReplicaQueries, run: Run) -> str:
     if state == "unsupported":
         outdated = replica.members.outdated
         return (
-            f"results cannot become final until these members are upgraded: {list_names(outdated)}" if outdated else ""
+            f"results cannot become final until these machines are upgraded: {list_names(outdated)}" if outdated else ""
         )
     if missing:
         subject = "the result can still change" if state == "provisional" else "the result will be provisional"

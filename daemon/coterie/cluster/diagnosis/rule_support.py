@@ -10,7 +10,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, PEOPLE_VERSION, REUSE_VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 
-OLDER_MEMBERS_HINT: Final = "upgrade those members, or remove them with `coterie peer remove`"
+OLDER_MEMBERS_HINT: Final = "upgrade those machines, or remove them with `coterie peer remove`"
 _VERSIONS: Final = {
     "0.2.0": HORIZON_PARTS_VERSION,
     "0.3.0": FINALITY_VERSION,
@@ -62,7 +62,7 @@ def describe_reused_gates(replica: ReplicaQueries) -> Iterator[str]:
     """Yield a warning if an older member can poll. It records the tree by which older workers reuse any job."""
     if names := _name_older(replica, "0.5.0", (), includes_pollers=True):
         yield (
-            f"in the runs that {names} would poll, members before 0.5.0 also reuse the jobs that gate deployments; "
+            f"in the runs that {names} would poll, machines before 0.5.0 also reuse the jobs that gate deployments; "
             "upgrade them, or use `coterie repository add --no-reuse-results`"
         )
 

@@ -175,10 +175,10 @@ def format_limits(reached: Iterable[MemberUsage]) -> str:
 def _format_limit(reached: MemberUsage) -> str:
     if reached.limit == DISK:
         return (
-            f"{format_binary_size(reached.used)} of the per-member disk quota of "
+            f"{format_binary_size(reached.used)} of the per-machine disk quota of "
             f"{format_binary_size(reached.quota)} is used"
         )
-    return f"{reached.used:,} tasks are {reached.limit}, and the per-member limit is {reached.quota:,}"
+    return f"{reached.used:,} tasks are {reached.limit}, and the per-machine limit is {reached.quota:,}"
 
 
 def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_rejected: bool = False) -> str:
@@ -190,15 +190,15 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
         return _explain_worker_wait(tags, view, replica, run)
     workers = replica.members.find_with_role("work")
     if not workers:
-        return "no member has the `work` role: invite a machine with that role"
+        return "no machine has the `work` role: invite one with that role"
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
         if any(replica.capacity.offers(peer, view.spec.requested_labels) for peer in workers):
-            return "the members that offer its labels run an older release: upgrade one of them"
-        reason = f"no member offers the labels {', '.join(view.spec.requested_labels)}"
+            return "the machines that offer its labels run an older release: upgrade one of them"
+        reason = f"no machine offers the labels {', '.join(view.spec.requested_labels)}"
         gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""
         return f"{reason}, and {gap}" if gap else reason
     if is_rejected:
-        return f"no member may run it: see `coterie workflow explain {run.id}`"
+        return f"no machine may run it: see `coterie workflow explain {run.id}`"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]
     return _explain_unclaimed(eligible, replica, run) or _explain_resource_wait(eligible, view.spec, replica)
 
@@ -226,10 +226,10 @@ def _explain_unclaimed(eligible: Sequence[PeerId], replica: ReplicaQueries, run:
             return f"{format_names(draining)} could run it, but is draining: run `coterie status` there"
         paused = [f"{name_of(peer)} ({reason})" for peer in eligible if (reason := capacity.get_pause_reason(peer))]
         if paused:
-            return f"the members that could run it are paused: {format_names(paused)}"
-        return "no eligible member is accepting jobs: run `coterie status` on each"
+            return f"the machines that could run it are paused: {format_names(paused)}"
+        return "no eligible machine is accepting jobs: run `coterie status` on each"
     online = [peer for peer in accepting if replica.members.is_online(peer)]
-    reason = _explain_busy(online, replica, run) if online else "all eligible members are offline"
+    reason = _explain_busy(online, replica, run) if online else "all eligible machines are offline"
     offline = [name_of(peer) for peer in accepting if peer not in online] if reason else []
     return f"{reason}{'; offline' if online else ''}: {format_names(offline)}" if offline else reason
 
@@ -239,16 +239,16 @@ def _explain_busy(online: Sequence[PeerId], replica: ReplicaQueries, run: Run) -
     assert run.submission is not None, "only submitted runs are shown"
     capacity, submission = replica.capacity, run.submission
     if capacity.is_blocked_by_isolation(at_most_once=submission.op.guarantee != "normal"):
-        return "can start only while another member is reachable"
+        return "can start only while another machine is reachable"
     slots = capacity.count_free_slots()
     free = [peer for peer in online if slots.get(peer, 0) > 0]
     if not free:
-        machines = replica.members.get_name(online[0]) if len(online) == 1 else f"the {len(online)} eligible members"
+        machines = replica.members.get_name(online[0]) if len(online) == 1 else f"the {len(online)} eligible machines"
         return f"no free slots on {machines}"
     if all(capacity.get_reached_limits(peer, submission.header.author, RUNNING) for peer in free):
         return "the submitter has reached its limit of running tasks on every machine with a free slot"
     if (reason := capacity.get_ineligibility_reason(run.id)) is not None:
-        return f"another member must run it: {reason}"
+        return f"another machine must run it: {reason}"
     return ""
 
 

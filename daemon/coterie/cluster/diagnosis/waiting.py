@@ -31,7 +31,7 @@ def is_waiting_for_approval(run: "RunDocument") -> bool:
 def explain_waiting(job: "JobDocument", jobs: "Sequence[JobDocument]", names: Mapping[str, str]) -> str:
     """Explain why a job has not started. `jobs` are all jobs of its run; `names` maps peer IDs to member names."""
     if rejections := describe_rejections(job, names):
-        return "\n".join(("no member may run it:", *rejections))
+        return "\n".join(("no machine may run it:", *rejections))
     if job["status"] != "waiting":
         return job["reason"] or "about to be claimed"
     if unfinished := [other for other in _find_dependencies(job, jobs) if other["ended_at"] is None]:

@@ -17,7 +17,7 @@ def describe_pruning_blocker(replica: ReplicaQueries) -> str | None:
     if blocker is None:
         return None
     member = blocker.member
-    name = "a member" if member is None else replica.members.get_name(member)
+    name = "a machine" if member is None else replica.members.get_name(member)
     match blocker.cause:
         case "away":
             assert member is not None, "an offline blocker always names a member"
@@ -52,7 +52,7 @@ def describe_outdated_members(replica: ReplicaQueries) -> dict[PeerId, str]:
         name = replica.members.get_name(member)
         if replica.log.is_pruned:
             messages[member] = (
-                f"{name} receives no runs: its release of Coterie needs history that the other members have pruned"
+                f"{name} receives no runs: its release of Coterie needs history that the other machines have pruned"
             )
         elif versions[member] < REMOVALS_VERSION and (authors := replica.log.find_invalidated_authors()):
             author_names = map(members.get_name, authors)

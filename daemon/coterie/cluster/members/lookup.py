@@ -18,12 +18,12 @@ def find_member(replica: ReplicaQueries, text: str, *, include_former: bool = Fa
     if len(matches) == 1:
         return matches[0]
     if matches:
-        raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
+        raise NotFound(f"{len(matches)} machines are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
     if former_matches := _match_members(replica, text, tuple(former)):
         last = max((former[peer] for peer in former_matches), key=lambda removal: removal.time_ms)
         cause = "it left" if last.by == last.member.peer else f"it was removed by {replica.members.get_name(last.by)}"
         raise NotFound(f"{text} is no longer a member: {cause}", "see: coterie peer list --all")
-    raise NotFound(f"member {text!r} not found", "see: coterie peer list")
+    raise NotFound(f"machine {text!r} not found", "see: coterie peer list")
 
 
 def _match_members(replica: ReplicaQueries, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:

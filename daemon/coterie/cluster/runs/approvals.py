@@ -60,12 +60,12 @@ class EnvironmentService:
             return PeerId(text)
         matches = [peer for peer in self.replica.members if text in (peer, self.replica.members.get_name(peer))]
         if not matches:
-            raise NotFound(f"member {text!r} not found", "see: coterie peer list")
+            raise NotFound(f"machine {text!r} not found", "see: coterie peer list")
         if len(matches) > 1:
-            raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
+            raise NotFound(f"{len(matches)} machines are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
         if not self.replica.members.may(matches[0], "work"):
             raise UserError(
-                f"{text} cannot be an approver: it does not have the `work` role", "choose a member that has this role"
+                f"{text} cannot be an approver: it does not have the `work` role", "choose a machine that has this role"
             )
         return matches[0]
 

@@ -108,7 +108,7 @@ class RunLogs:
                 async for chunk in chunks:
                     yield chunk
         except Unreachable as error:
-            message = f"cannot fetch the log from the peer that has it: {error}"
+            message = f"cannot fetch the log from the machine that has it: {error}"
             raise TryLater(message, "try again in a moment; see: coterie peer list") from None
 
     def _find_task(self, run: Run, job: str) -> str:

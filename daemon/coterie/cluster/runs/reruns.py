@@ -113,7 +113,7 @@ class RerunPlanner:
         if not has_rules_v3 and any(task.role or task.always for task in op.tasks):
             names = ", ".join(map(self.replica.members.get_name, self.replica.members.outdated))
             raise UserError(
-                f"run {run.id} cannot be rerun while these members have an older release: {names}",
+                f"run {run.id} cannot be rerun while these machines have an older release: {names}",
                 "upgrade them, or submit the workflow again",
             )
         first = get_first_run(template) if has_rules_v3 else None
@@ -233,7 +233,7 @@ class RerunPlanner:
         if len(jobs) > 1 and (older := self.replica.members.find_older_than(RERUN_JOBS_VERSION)):
             names = ", ".join(map(self.replica.members.get_name, older))
             raise UserError(
-                f"several jobs cannot be selected while these members have an older release: {names}",
+                f"several jobs cannot be selected while these machines have an older release: {names}",
                 "upgrade them, or rerun one job at a time",
             )
         return jobs or [""]
@@ -349,7 +349,7 @@ class RerunPlanner:
         options = " ".join(f"--secret {name}" for name in sorted(missing)) or "--secret or --secret-file"
         missing_names = f" ({', '.join(sorted(missing))})" if missing else ""
         return SecretsMissing(
-            f"cannot decrypt the run's secrets{missing_names}: they were sealed only for members that could run jobs",
+            f"cannot decrypt the run's secrets{missing_names}: they were sealed only for machines that could run jobs",
             f"{rerun_hint}or provide them again: {options}".removeprefix("or "),
         )
 

@@ -48,7 +48,7 @@ async def fetch_records(
 
     They are decoded up to RECORDS_BYTES_MAX, smallest first, so that one job cannot displace those of the others.
     """
-    records: list[tuple[JobSteps, ...] | str] = ["the peer that has them did not respond in time"] * len(results)
+    records: list[tuple[JobSteps, ...] | str] = ["the machine that has them did not respond in time"] * len(results)
     limiter, deadline = trio.CapacityLimiter(CONCURRENT_FETCHES_MAX), trio.current_time() + wait_s
     stored: list[tuple[int, int, Cid]] = []
 

@@ -283,7 +283,7 @@ def require_debuggable(care: ExecutionGuarantee, replica: ReplicaQueries) -> Non
     if replica.members.rules_version < RULES_V3:
         names = ", ".join(map(replica.members.get_name, replica.members.outdated))
         raise UserError(
-            f"these members have an older release, which would report a debug run as a real result: {names}",
+            f"these machines have an older release, which would report a debug run as a real result: {names}",
             "upgrade them, or debug on this machine: coterie run --shell-on-failure",
         )
 

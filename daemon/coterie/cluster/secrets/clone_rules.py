@@ -59,7 +59,7 @@ def build_clone_error(directory: str, name: str, origin: Repository, *, is_store
     share = shlex.join(("coterie", "environment", "set", name, "--repository", target, "--shared"))
     remove = shlex.join(("coterie", "environment", "remove", name, "--repository", directory))
     scope = f"the directory {directory}" if directory.startswith("/") else directory
-    runs = f"pushes to {origin.name}" if origin.is_shared else f"the runs of {origin.name} that other members submit"
+    runs = f"pushes to {origin.name}" if origin.is_shared else f"the runs of {origin.name} that other machines submit"
     fix = f"first run `{share}` with the same rules"
     if is_removed:
         runs, fix = f"{runs} once it is added again", "first add it again, or remove its secrets (coterie secret list)"

@@ -58,7 +58,7 @@ def resolve_run_values(
     if used.environments - {""} and replica.finality.awaits_lost_events:
         raise TryLater(
             "this machine has lost its database, so it does not know the shared rules of the workflow's environments",
-            "start the other members; if they are lost, run: coterie recovery status",
+            "start the other machines; if they are lost, run: coterie recovery status",
         )
     selection = shared.select(used, request.git, request.git.provenance)
     rules = _merge_rules(own.rules, selection.rules, request)

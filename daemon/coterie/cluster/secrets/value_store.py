@@ -200,7 +200,7 @@ def seal_for_members(values: ScopedValues, submitter: PeerId, members: Collectio
     if not values:
         return ""
     if not members:
-        raise UserError("cannot seal the run's secrets: no member has the `work` role", "see: coterie peer list")
+        raise UserError("cannot seal the run's secrets: no machine has the `work` role", "see: coterie peer list")
     return seal(values, submitter, members, secrets.token_bytes(RANDOM_BYTES), lists_names=True)
 
 

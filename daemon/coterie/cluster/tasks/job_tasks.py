@@ -38,7 +38,7 @@ class JobTasks:
         texts = (request.name, request.key, *request.tags, json.dumps(request.input, ensure_ascii=False))
         if any(map(self.job.contains_secret, texts)):
             raise NotAllowed(
-                "the task contains a secret, and all members can read tasks", "give it to the worker instead"
+                "the task contains a secret, and all machines can read tasks", "give it to the worker instead"
             )
         if self._submitted >= JOB_TASKS_MAX:
             raise NotAllowed(f"a job may submit at most {JOB_TASKS_MAX} tasks", "put more work into each task")

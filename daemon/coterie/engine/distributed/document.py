@@ -294,9 +294,9 @@ def _check_step(step: StepSpec) -> Iterator[str]:
     if step.merge == "first" and len(step.needs) > 1:
         yield "uses `merge: first`, but a job starts only after all of its needs have finished: use `merge: any`"
     if step.compensate is not None:
-        yield "has a compensation, which requires one peer to run the whole workflow: use placement run"
+        yield "has a compensation, which requires one machine to run the whole workflow: use placement run"
     if step.key:
-        yield f"has the concurrency key '{step.key}', which is not enforced across peers: use placement run"
+        yield f"has the concurrency key '{step.key}', which is not enforced across machines: use placement run"
     custom = sorted(step.resources.keys() - MACHINE_RESOURCES)
     if custom:
         yield f"uses per-machine resources ({', '.join(custom)}): use placement run, or labels"
@@ -320,7 +320,7 @@ def _check_ids(spec: WorkflowSpec) -> Iterator[str]:
 
 def _iter_job_caveats(spec: WorkflowSpec) -> Iterator[str]:
     if spec.max_parallel:
-        yield "max_parallel is ignored: parallelism is limited by the peers' slots"
+        yield "max_parallel is ignored: parallelism is limited by the machines' slots"
     if spec.fail_fast:
         yield "fail_fast is ignored: after a failure, steps that do not depend on the failed step still run"
     if spec.timeout_s is not None:
@@ -329,7 +329,7 @@ def _iter_job_caveats(spec: WorkflowSpec) -> Iterator[str]:
         "priority is ignored: all steps use the priority of the run": [
             step.id for step in spec.steps if step.priority != spec.priority
         ],
-        "queue_timeout is ignored: steps wait for a peer indefinitely": [
+        "queue_timeout is ignored: steps wait for a machine indefinitely": [
             step.id for step in spec.steps if step.queue_timeout_s is not None
         ],
     }

@@ -160,7 +160,7 @@ class ExecutionDirectories:
                 staging_dir.rename(target)
             except KeyError:
                 raise SourceMissing(
-                    f"source tree {cid} is no longer stored on this peer", "submit the workflow again"
+                    f"source tree {cid} is no longer stored on this machine", "submit the workflow again"
                 ) from None
             except BadMessage as error:
                 raise BadSource(

@@ -306,7 +306,7 @@ class Handover:
         offline = [member for member in self._list_unaware_pollers(changes) if not members.is_online(member)]
         if offline:
             raise TryLater(
-                f"the {step} has not begun, because a member with access to the repository is offline: "
+                f"the {step} has not begun, because a machine with access to the repository is offline: "
                 + ", ".join(sorted(map(members.get_name, offline))),
                 f"start or remove that machine, and {_AGAIN}",
             )

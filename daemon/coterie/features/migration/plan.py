@@ -123,8 +123,8 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
     checking = [item.file for item in chosen if any(trigger.event == "pull_request" for trigger in item.triggers)]
     if checking and not _can_run_forks(handover.sync.replica):
         yield (
-            f"no member accepts untrusted code, so pull requests from forks and Dependabot would wait for "
-            f"{', '.join(checking)}; on a member that runs jobs, see: coterie doctor"
+            f"no machine accepts untrusted code, so pull requests from forks and Dependabot would wait for "
+            f"{', '.join(checking)}; on a machine that runs jobs, see: coterie doctor"
         )
     if state.rules is None:
         yield "the token cannot read the branch rules, so check that none is bound to the forge's Actions"

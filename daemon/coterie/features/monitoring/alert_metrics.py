@@ -85,7 +85,7 @@ class AlertMetrics(Collector):
         )
         yield _build_gauge("jobs_queued_oldest_seconds", "Time that the oldest queued job has been waiting", oldest_s)
         missing = sum(members.get_status(peer).is_missing for peer in members if peer != self._replica.me)
-        yield _build_gauge("members_missing", "Number of members that went offline without announcing it", missing)
+        yield _build_gauge("members_missing", "Number of machines that went offline without announcing it", missing)
 
     def _iter_ready_times(self, run: Run) -> Iterable[int]:
         """Yield the time at which each queued job of a run became ready to start, in Unix milliseconds."""

@@ -74,7 +74,7 @@ def oidc(
 
 def _export(files: Mapping[str, str], directory: Path) -> None:
     if not files:
-        raise UserError("there is nothing to export, because no member has been a signer", f"run: {_ENABLE}")
+        raise UserError("there is nothing to export, because no machine has been a signer", f"run: {_ENABLE}")
     for name, text in files.items():
         with translate_disk_errors(directory):
             write_file_durably(directory / name, text.encode(), _PUBLIC)
@@ -82,7 +82,7 @@ def _export(files: Mapping[str, str], directory: Path) -> None:
 
 def _print_status(document: "OidcDocument") -> None:
     if not document["keys"]:
-        print_message(f"no member signs OpenID Connect tokens; on an admin's machine, run: {_ENABLE}")
+        print_message(f"no machine signs OpenID Connect tokens; on an admin's machine, run: {_ENABLE}")
         return
     print_text(f"issuer: {document['issuer']}\n")
     keys = [

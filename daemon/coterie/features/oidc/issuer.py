@@ -20,7 +20,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
 
 REPLY_S_MAX: Final = SIGNING_S_MAX + 5
-_NO_SIGNER: Final = "no member signs them; run `coterie oidc --enable` on an admin's machine"
+_NO_SIGNER: Final = "no machine signs them; run `coterie oidc --enable` on an admin's machine"
 _UNAVAILABLE_HINT: Final = "check its daemon, or add a signer with `coterie oidc --enable`"
 
 log = structlog.get_logger(__name__)

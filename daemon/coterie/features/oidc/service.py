@@ -131,7 +131,7 @@ class OidcService:
         async with self._lock:
             self.keys.delete()
             await self._withdraw()  # the keys may have leaked, so this does not wait for a quorum
-            await self._catch_up("the private keys were deleted, but other members may still export the public ones")
+            await self._catch_up("the private keys were deleted, but other machines may still export the public ones")
             await self._withdraw()
         return self.describe()
 

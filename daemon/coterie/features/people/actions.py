@@ -29,7 +29,7 @@ class _UnknownActor(NotAllowed):
     def __init__(self, run: Run, gates: _Gates) -> None:
         hint = "dispatch the workflow instead; with a webhook, later pushers are known"
         if not all(name_forge_approver(entry) for _, gate in gates for entry in gate.approvers):
-            hint = f"run `{format_run_command('approve', run)}` on a member that is an approver, or {hint}"
+            hint = f"run `{format_run_command('approve', run)}` on a machine that is an approver, or {hint}"
         super().__init__(
             f"the forge did not say who pushed or otherwise caused this run, and {SELF_REVIEW_DENIED}", hint
         )
@@ -154,7 +154,7 @@ class PersonActions:
         self._require_writer(person, access.permission)
         if not self.is_changeable(run):
             raise NotAllowed(
-                "people can change only the runs of the repository's own commits", "use a member's machine"
+                "people can change only the runs of the repository's own commits", "use a machine in the coterie"
             )
         return run
 

@@ -74,7 +74,7 @@ class CommentCommands:
         if not repository.comment_commands.isdecimal() or not pulls:
             return ""
         if api.token is None or not self.people.node.transitions.is_enabled:
-            return "comment commands need a token, and 0.4.0 or later on every member"
+            return "comment commands need a token, and 0.4.0 or later on every machine"
         activity = {number: (pull.get("updated_at"), pull.get("comments")) for number, pull in pulls.items() if pull}
         memory, fingerprint = self._memories.setdefault(repository.id, _Memory()), (activity, api.token.digest)
         if memory.fingerprint != fingerprint:

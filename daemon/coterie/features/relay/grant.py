@@ -136,7 +136,7 @@ class Grant:
 def build_permission_error(scope: str, level: str) -> RelayError:
     return RelayError(
         f"the job's token lacks the permission `{scope}: {level}`. It is always read-only in the runs of forks, in "
-        "submitted, shadow and debug runs, and in reruns by a member that has only the `submit` role. For other runs, "
+        "submitted, shadow and debug runs, and in reruns by a machine that has only the `submit` role. For other runs, "
         "add the permission to the workflow's `permissions`, or, if the workflow has none and the run is not "
         "Dependabot's, run `coterie repository add --default-permissions write`"
     )

@@ -49,7 +49,7 @@ async def receive_message(stream: trio.abc.Stream, kind: type[Message]) -> Messa
         data = await stream.receive_some(LINE_BYTES_MAX)
         line += data
         if not data or len(line) > LINE_BYTES_MAX:
-            raise trio.BrokenResourceError("the member does not relay for jobs")
+            raise trio.BrokenResourceError("the machine does not relay for jobs")
     try:
         return kind.model_validate_json(line)
     except ValidationError:

@@ -110,7 +110,7 @@ class _RelayFinder:
                     resources.push_async_exit(attempt.pop_all())
                     return stream, reply
             problems.append(f"{members.get_name(member)}: {reply.problem}")
-        raise RelayError(f"no member can reach the repository for this job ({'; '.join(problems)})", 503)
+        raise RelayError(f"no machine can reach the repository for this job ({'; '.join(problems)})", 503)
 
     async def forward(self, request: RelayRequest, connection: trio.abc.Stream) -> None:
         """Serve one of the job's connections until either side closes it."""

@@ -27,7 +27,7 @@ RETRY_DELAY_S = 60.0
 """The delay after this machine fails to listen to a queue. Another member can take over in the meantime."""
 
 NO_CAPACITY_MESSAGE = (
-    "no online member can host a runner: a host needs the runner program (see `runner_dir`), slots, and a policy that "
+    "no online machine can host a runner: a host needs the runner program (see `runner_dir`), slots, and a policy that "
     "allows runners"
 )
 
@@ -85,7 +85,7 @@ class RunnerQueues(Collector):
         await provider.require_token(http)
         node = self._node
         if not node.local.may("submit"):
-            raise NotAllowed("this peer needs the submit role to submit runners", MISSING_ROLE_HINT)
+            raise NotAllowed("this machine needs the submit role to submit runners", MISSING_ROLE_HINT)
 
     def list_views(self) -> tuple[RunnerQueueView, ...]:
         """Return a view of each queue."""

@@ -58,8 +58,9 @@ class RunnersSettings(SettingsModel):
     """The settings of this feature."""
 
     github: GitHubRunnersConfig = GitHubRunnersConfig()
-    """The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.
-      runners:                                       # the queues to serve; use the same list on several members
+    """The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One machine polls each
+    queue.
+      runners:                                       # the queues to serve; use the same list on several machines
         - owner: acme                                # an organization, or a single repository such as acme/app
           label: coterie                             # the label that jobs specify in `runs-on`
           max: 10                                    # maximum number of concurrent runners. Default: the number of

@@ -93,7 +93,7 @@ class Dispatcher:
             return RunId(answer.removeprefix(_RUN))
         if answer.startswith(_ERROR):
             raise UserError(answer.removeprefix(_ERROR))
-        raise TryLater("the member that polls the repository did not answer", "see: coterie repository list")
+        raise TryLater("the machine that polls the repository did not answer", "see: coterie repository list")
 
     async def dispatch_for(
         self, person: Person, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]

@@ -164,7 +164,7 @@ class RepositoryCommands:
             return
         members = added.node.members
         if repository.mode == "watched" and repository.member in members:
-            raise UserError(f"another member watches {repository.name}", "run `coterie repository unwatch` there")
+            raise UserError(f"another machine watches {repository.name}", "run `coterie repository unwatch` there")
         self._require_poller_roles("remove")
         if not is_local and not repository.state and "moved" in read_modes(added.node, repository.id).values():
             raise UserError(
@@ -185,7 +185,7 @@ class RepositoryCommands:
         if not node.coterie.repositories.is_poller(node.me):
             raise NotAllowed(
                 f"this machine may not {action} repositories: that takes the role submit, and work or admin",
-                "run the command on another member",
+                "run the command on another machine",
             )
 
     def find(self, text: str, repositories: Sequence[Repository]) -> Repository:

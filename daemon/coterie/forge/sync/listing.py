@@ -105,7 +105,7 @@ def _check_apps(node: Node, repository: Repository, notes: Mapping[str, str]) ->
     if len(set(apps.values())) > 1:
         names = sorted(node.members.get_name(member) for member in apps if apps[member] != max(apps.values()))
         yield (
-            "checks can stay pending after a failover, because not every member has the same GitHub App; run "
+            "checks can stay pending after a failover, because not every machine has the same GitHub App; run "
             f"{' and '.join(f'`coterie github app --give {shlex.quote(name)}`' for name in names)} on an admin's "
             "machine that has it, or `coterie repository remove --local` on the others"
         )
@@ -147,7 +147,7 @@ def list_access_problems(node: Node, repository: Repository, poller: PeerId | No
     elif repository.state:
         yield "it was deleted or is no longer visible, so nothing runs"
     if poller is None and repository.mode != "registered":
-        yield "no member with access to it is online"
+        yield "no machine with access to it is online"
     for member, text in read_pollers(node, repository).items():
         if text != READY:
             yield f"on {node.members.get_name(member)}: {text}"

@@ -51,7 +51,7 @@ def create_identity(path: Path) -> SigningKey:
     try:
         _write_new(path, encode_private_key(key))
     except FileExistsError:
-        raise UserError(f"{path} already exists", "remove it only if this peer needs a new identity") from None
+        raise UserError(f"{path} already exists", "remove it only if this machine needs a new identity") from None
     except OSError as error:
         hint = format_no_space_hint(path.parent) if error.errno in DISK_FULL_ERRNOS else _OWNER_HINT
         raise UserError(f"cannot write the identity file {path}: {error.strerror}", hint) from error

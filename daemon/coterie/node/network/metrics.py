@@ -24,14 +24,14 @@ class ReachabilityMetrics(Collector):
         report = self._report()
         current, mapping = classify_reach(report), report.mapping
         reach = GaugeMetricFamily(
-            "coterie_reach", "Reachability of this peer: 1 for the current level", labels=("reach",)
+            "coterie_reach", "Reachability of this machine: 1 for the current level", labels=("reach",)
         )
         for level in get_args(Reach):
             reach.add_metric((level,), level == current)
         yield reach
         forwarded = mapping is not None and mapping.external is not None
         yield GaugeMetricFamily(
-            "coterie_port_forwarded", "Whether the router forwards this peer's port", value=forwarded
+            "coterie_port_forwarded", "Whether the router forwards this machine's port", value=forwarded
         )
         relays = len(report.relay.relays) if report.relay else 0
-        yield GaugeMetricFamily("coterie_relays", "Peers that relay connections to this peer", value=relays)
+        yield GaugeMetricFamily("coterie_relays", "Peers that relay connections to this machine", value=relays)

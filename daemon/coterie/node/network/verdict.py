@@ -177,7 +177,8 @@ def _diagnose_unreachable(report: NetworkReport) -> Trouble:
         )
     if mapping.gateway is None:
         return Trouble(
-            "This machine has no default gateway, so external peers cannot connect.", "check the output of `ip route`"
+            "This machine has no default gateway, so external machines cannot connect.",
+            "check the output of `ip route`",
         )
     if mapping.external is not None:
         return _diagnose_mapping(report, mapping.external)
@@ -234,10 +235,10 @@ def _find_membership_problems(
 ) -> Iterator[Trouble]:
     if report.connections.other_keys and not report.connections.members:
         yield Trouble(
-            "Other peers have a different private network key, or none.",
-            "install the same swarm.key on all members and restart them",
+            "Other machines have a different private network key, or none.",
+            "install the same swarm.key on all machines and restart them",
         )
     elif paths:
         yield from paths
     elif others and not report.connections.members:
-        yield Trouble("No other member is connected.", "run `coterie bootstrap history` to see the failed attempts")
+        yield Trouble("No other machine is connected.", "run `coterie bootstrap history` to see the failed attempts")

@@ -29,24 +29,24 @@ class Metrics:
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
         PlatformCollector(registry=self._registry)
-        self._create_gauge("build_info", "Always 1; labeled with version and peer", "version", "peer").labels(
+        self._create_gauge("build_info", "Always 1; labeled with version and peer ID", "version", "peer").labels(
             version, peer
         ).set(1)
-        self._appended = self._create_counter("events_appended", "Events written by this peer")
-        self._received = self._create_counter("events_received", "Events received from other peers and stored")
+        self._appended = self._create_counter("events_appended", "Events written by this machine")
+        self._received = self._create_counter("events_received", "Events received from other machines and stored")
         self._events = self._create_gauge("events", "Events in the clock")
         self._pending = self._create_gauge("events_pending", "Events waiting for a missing parent")
         self._heads = self._create_gauge("heads", "Heads of the clock")
-        self._members = self._create_gauge("members", "Members of the coterie")
-        self._connected = self._create_gauge("members_connected", "Members with a live connection")
-        self._claimed = self._create_counter("tasks_claimed", "Claims made by this peer")
+        self._members = self._create_gauge("members", "Machines in the coterie")
+        self._connected = self._create_gauge("members_connected", "Machines with a live connection")
+        self._claimed = self._create_counter("tasks_claimed", "Claims made by this machine")
         self._started = self._create_counter("tasks_started", "Attempts started on this machine")
         self._ended = self._create_counter("tasks_ended", "Attempts finished on this machine", "status")
         self._running = self._create_gauge("tasks_running", "Attempts running on this machine")
         self._runs = self._create_gauge("runs", "Runs in the clock", "status")
         self._worker_tasks = self._create_gauge("worker_tasks", "Worker tasks in the clock", "status")
         self._workers = self._create_gauge("workers", "Idle and busy workers on this machine")
-        self._inbox = self._create_gauge("inbox_depth", "Stimuli queued for the peer")
+        self._inbox = self._create_gauge("inbox_depth", "Stimuli queued for the daemon's main loop")
         self._save = Histogram(
             "coterie_save_seconds",
             "Time to make a batch of events durable",

@@ -80,7 +80,7 @@ class SubmitterResolver:
     def _warn(self, name: str, count: int) -> None:
         if self._warned_counts.get(name) != count:
             self._warned_counts[name] = count
-            reason = f"{count} members may have that name" if count else "no known member has that name"
+            reason = f"{count} machines may have that name" if count else "no known machine has that name"
             log.warning(
                 "cannot resolve a submitter named in `policy`; its runs are not accepted",
                 name=name,

@@ -41,7 +41,7 @@ class PendingRequests:
                 await self._deliver(build_stimulus(request_id))
                 await pending.done.wait()
         except trio.TooSlowError:
-            raise TryLater("the peer is too busy to respond", "try again, or check `coterie status`") from None
+            raise TryLater("the daemon is too busy to respond", "try again, or check `coterie status`") from None
         finally:
             del self._pending[request_id]
         response = pending.response

@@ -13,7 +13,7 @@ from coterie_protocols.errors import UserError
 BLOB_DATABASE_FILE = "packed.db"
 _LOST_BLOBS_HINT = (
     "run `coterie up -d`; this machine loses its compressed logs, artifacts, source trees and caches, and fetches them "
-    "when needed if another member has them"
+    "when needed if another machine has them"
 )
 _PRIMARY_CODE = 0xFF  # the low byte of an extended result code: sqlite.org/rescode.html
 

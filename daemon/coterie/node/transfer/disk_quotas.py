@@ -148,8 +148,8 @@ class DiskQuotas:
                 self._notify()
                 raise QuotaExceeded(
                     f"disk quota exceeded: this machine allows {format_binary_size(self.bytes_max)} per "
-                    f"member, and this "
-                    f"member uses {format_binary_size(used)}",
+                    f"machine, and this "
+                    f"machine uses {format_binary_size(used)}",
                     "ask the machine's owner to raise `limits` in the `policy` setting, or run the job on "
                     "another machine",
                 )

@@ -77,7 +77,7 @@ class VoterSelection:
         voters = self.select(request.voters)
         if not voters:
             raise UserError(
-                "no member can vote: none has the work role and runs this release", "see: coterie peer list"
+                "no machine can vote: none has the work role and runs this release", "see: coterie peer list"
             )
         if not request.force:
             return SetVoters(voters, bool(request.voters))

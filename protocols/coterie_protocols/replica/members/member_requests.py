@@ -93,7 +93,7 @@ class MemberRequests:
         self._require_member(request)
         if member == self.me and not self.presence.list_connected(self.state.members):
             raise TryLater(
-                "no other member is connected to receive the change",
+                "no other machine is connected to receive the change",
                 "start one; if all are lost, see: coterie recovery status",
             )
         if member != self.me and not authority.has_role(self.me, "admin"):
@@ -116,18 +116,18 @@ class MemberRequests:
                 "to invalidate more of its events: coterie peer remove NAME --since EVENT",
             )
         if former is None and request.member not in self.state.members:
-            raise NotFound(f"no member {request.member}", "see: coterie peer list")
+            raise NotFound(f"no machine {request.member}", "see: coterie peer list")
 
     def _build_role_op(self, request: RoleChangeRequested) -> SetRoles:
         member = request.member
         if member == self.me:
             raise UserError("a machine cannot change its own roles", "run the command on another admin's machine")
         if request.roles == {"vouch"}:
-            raise UserError("`vouch` cannot be a member's only role", "add the roles submit and work")
+            raise UserError("`vouch` cannot be a machine's only role", "add the roles submit and work")
         after = self.state.authority.get_role_changes(member)
         if len(after) > SUPERSEDED_ROLE_OPS_MAX:
             raise UserError(
-                "the member's roles have been changed too many times", "remove the member and invite it again"
+                "the machine's roles have been changed too many times", "remove the machine and invite it again"
             )
         tip = self.clock.frontier[member]
         if "admin" in request.roles:
@@ -149,7 +149,7 @@ class MemberRequests:
         invitees = self.state.get_invitees(member)
         if len(invitees) > RETAINED_ENTRIES_MAX:
             raise UserError(
-                f"the member invited {len(invitees)} members, but a removal can retain at most {RETAINED_ENTRIES_MAX}",
+                f"the machine invited {len(invitees)} others, but a removal can retain at most {RETAINED_ENTRIES_MAX}",
                 "remove some of them first",
             )
         return invitees
@@ -163,7 +163,7 @@ class MemberRequests:
             return
         if op.member == self.me:
             raise UserError(
-                "this machine is the only admin: without it, members could not be invited or removed",
+                "this machine is the only admin: without it, machines could not be invited or removed",
                 "add another admin first: coterie invite --role admin --role submit --role work",
             )
         raise self._build_permission_error(
@@ -194,6 +194,6 @@ class MemberRequests:
         admins = [peer for peer in authority.members if authority.has_role(peer, "admin") and peer != self.me]
         permitted = [peer for peer in admins if op is None or self._would_succeed(peer, op)]
         names = ", ".join(sorted(map(self.get_name, permitted)))
-        hint = f"run the command on one of these machines: {names}" if names else "no other member can do this either"
+        hint = f"run the command on one of these machines: {names}" if names else "no other machine can do this either"
         has_online_admin = any(map(self.presence.is_alive, permitted))
         return NotAllowed(message, hint if has_online_admin else f"{hint}; {LOST_ADMIN_HINT}")

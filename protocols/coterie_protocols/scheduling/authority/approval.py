@@ -169,7 +169,7 @@ def check_decision(
         raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")
     if not authority.has_role(me, "work"):
         raise NotAllowed(
-            "this peer cannot approve because it does not have the work role", "ask an admin for the work role"
+            "this machine cannot approve because it does not have the work role", "ask an admin for the work role"
         )
     if status := run.get_view(task, authority).status:
         raise UserError(f"{task} has already finished: {status}", f"run it again: coterie workflow rerun {run.id}")

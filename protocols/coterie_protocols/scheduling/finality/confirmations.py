@@ -22,7 +22,7 @@ PAUSE_S_MIN: Final = 5.0
 """A timer that is this late shows that the machine was suspended."""
 PAUSE_CHECK_S: Final = 1.0
 """The longest timer while a run waits. A pause between the distant timers of an idle machine would go unnoticed."""
-WAIT_REASON: Final = "waiting for the voters to confirm that no other member has started a run for this event"
+WAIT_REASON: Final = "waiting for the voters to confirm that no other machine has started a run for this event"
 
 
 @dataclass(slots=True)

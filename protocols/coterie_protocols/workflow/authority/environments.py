@@ -119,7 +119,7 @@ def build_gates(
         if not approvers or len(names) > GATE_ENVIRONMENTS_MAX:
             message = f"{submission.plan.file}: the job {job.job} may use the environments {', '.join(names)}"
             raise InvalidWorkflow(
-                f"{message}, and no single peer can approve all of them", "specify a single environment for the job"
+                f"{message}, and no single machine can approve all of them", "specify a single environment for the job"
             )
         prevents_self_review = any(NO_SELF_REVIEW in approvers_by_environment[name] for name in names)
         gates[job.id] = Gate(names, approvers, prevents_self_review=prevents_self_review)

@@ -129,7 +129,7 @@ class JobAuthority:
         elif self.is_fetched:
             source, secrets = "a commit that a poller fetched", "the secrets that the environment rules allow"
         else:
-            source, secrets = "files that a member submitted", "no shared secrets of protected environments"
+            source, secrets = "files that a machine submitted", "no shared secrets of protected environments"
             secrets += "" if self.is_debug else " without an approval"
         if self.is_shadow:
             source, secrets = f"a shadow run of {source}", "no secrets, environments or worker tasks"

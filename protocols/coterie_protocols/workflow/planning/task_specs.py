@@ -276,7 +276,7 @@ def _build_whole_run_task(plan: Plan) -> TaskSpec:
     labels = tuple(dict.fromkeys(label for job in plan.jobs for label in job.labels))
     if len(labels) > LABELS_MAX:
         raise InvalidWorkflow(
-            f"{plan.file}: its jobs require {len(labels)} labels in total; the limit for one peer is {LABELS_MAX}",
+            f"{plan.file}: its jobs require {len(labels)} labels in total; the limit for one machine is {LABELS_MAX}",
             "submit it with --placement job",
         )
     return TaskSpec(WHOLE_RUN, WHOLE_RUN, (), labels, group=_build_whole_run_group(plan))
@@ -293,7 +293,7 @@ def _build_whole_run_group(plan: Plan) -> ConcurrencyGroup | None:
     names -= {run_group.name} if run_group is not None else set()
     if len(names) > 1:
         raise InvalidWorkflow(
-            f"{plan.file}: its jobs use {len(names)} concurrency groups; a run on a single peer can use only one",
+            f"{plan.file}: its jobs use {len(names)} concurrency groups; a run on a single machine can use only one",
             "submit it with --placement job",
         )
     return ConcurrencyGroup(min(names), pending_max=PENDING_MAX) if names else None

@@ -82,7 +82,7 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
     assert "draining: beta" in now
     assert machines.count("online, draining") == 2
     assert "this machine is draining" in health
-    assert "other members are draining: beta" in health
+    assert "other machines are draining: beta" in health
     for page in (now, machines, health):
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
 

@@ -82,7 +82,7 @@ async def test_the_plan_replaces_no_values_and_warns_about_forks(world: World, m
     world.repo.variables[""]["SIZE"] = "2"
     monkeypatch.setattr(type(world.harness.replica.capacity), "get_policy", lambda *_: Policy(untrusted=False))
     notes = " ".join((await world.migrate("plan")).notes)
-    assert all(text in notes for text in ("SIZE has another value", "cannot import", "no member accepts untrusted"))
+    assert all(text in notes for text in ("SIZE has another value", "cannot import", "no machine accepts untrusted"))
 
 
 async def test_a_secret_of_another_environment_is_still_missing(world: World) -> None:

@@ -169,7 +169,7 @@ async def test_the_refusal_for_an_unknown_pusher_names_the_ways_out(world: World
     with pytest.raises(NotAllowed, match="did not say who pushed") as refusal:
         await people.decide(bob, run)
     assert "dispatch the workflow" in refusal.value.hint
-    assert f"run `coterie approve {run[:12]}` on a member that is an approver" in refusal.value.hint
+    assert f"run `coterie approve {run[:12]}` on a machine that is an approver" in refusal.value.hint
     await node.service.approve(run, None, False, "")
     await node.wait_for_status(run, "success")
 

@@ -204,7 +204,7 @@ async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> N
     member = PeerHarness(history)
     async with member.start():
         keys = AppKeySharing(member.peer.node, create_app(github))
-        with pytest.raises(UserError, match="2 members"):
+        with pytest.raises(UserError, match="2 machines"):
             await keys.give(poller[-8:], is_given=True)
         with pytest.raises(UserError, match="cannot poll"):
             await keys.give(observer, is_given=True)

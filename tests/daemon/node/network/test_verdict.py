@@ -145,7 +145,7 @@ def test_no_connections_is_a_problem_only_if_other_members_exist() -> None:
 def test_network_key_mismatch_is_reported() -> None:
     mismatched = replace(make_report(GLOBAL), connections=ConnectionsReport((), 0, other_keys=3))
     assert [trouble.fix for trouble in build_verdict(mismatched, [BOB], "ME").troubles][-1].startswith(
-        "install the same swarm.key on all members"
+        "install the same swarm.key on all machines"
     )
 
 

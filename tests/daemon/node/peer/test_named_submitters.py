@@ -79,7 +79,7 @@ async def test_ambiguous_name_is_not_resolved(autojump_clock: MockClock, harness
             "no name was resolved, so the policy is unchanged"
         )
         assert [line["reason"] for line in lines if line["log_level"] == "warning"] == [
-            "1 members may have that name",
-            "2 members may have that name",
+            "1 machines may have that name",
+            "2 machines may have that name",
         ]
         assert resolver.policy == _make_policy("peer 3")

@@ -167,7 +167,7 @@ async def test_rejected_run_is_left_to_other_members_with_a_reason(
         (job,) = build_run_view(harness.replica, record, {}).jobs
     assert attempts == [1]
     assert (job.status, job.reason.endswith(why)) == ("queued", True)
-    assert job.reason.startswith("another member must run it: ")
+    assert job.reason.startswith("another machine must run it: ")
 
 
 async def test_internal_error_details_are_not_replicated(autojump_clock: MockClock, harness: PeerHarness) -> None:

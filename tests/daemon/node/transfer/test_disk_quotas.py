@@ -38,7 +38,7 @@ def test_blob_is_charged_once_to_the_first_member(tmp_path: Path, blobs: FileBlo
 def test_quota_applies_per_member_and_not_to_the_owner(tmp_path: Path, blobs: FileBlobs) -> None:
     quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
     quotas.put_file(blobs, make_file(tmp_path, 90), BEA)
-    with pytest.raises(QuotaExceeded, match="allows 100 bytes per member, and this member uses 90 bytes"):
+    with pytest.raises(QuotaExceeded, match="allows 100 bytes per machine, and this machine uses 90 bytes"):
         quotas.put_file(blobs, make_file(tmp_path, 20), BEA)
     assert quotas.get_usage(BEA) == 90
     quotas.put_file(blobs, make_file(tmp_path, 99), CHRIS)

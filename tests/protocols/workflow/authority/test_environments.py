@@ -149,7 +149,7 @@ def test_caller_waits_for_environments_of_the_called_workflow(with_: str, enviro
 
 def test_rejects_a_job_that_no_single_peer_can_approve() -> None:
     text = job(f'needs: a, environment: "${{{{ needs.a.outputs.e }}}}", {STEPS}')
-    with pytest.raises(InvalidWorkflow, match="prod, test, and no single peer can approve all of them"):
+    with pytest.raises(InvalidWorkflow, match="prod, test, and no single machine can approve all of them"):
         build_gates(submission(text), {"prod": (ANNA,), "test": (BERT,)})
 
 

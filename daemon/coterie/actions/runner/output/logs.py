@@ -94,7 +94,7 @@ class FileLogs:
                     await self._opened.wait()
         live = self._open.get(path)
         if not path.is_file():
-            raise NotFound(f"no log for attempt {attempt} of {task} on this peer")
+            raise NotFound(f"no log for attempt {attempt} of {task} on this machine")
         with path.open("rb", buffering=0) as file:
             file.seek(resolve_log_offset(path.stat().st_size, offset))
             while True:

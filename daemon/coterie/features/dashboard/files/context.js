@@ -14,7 +14,7 @@ const reveal = (text) => text.replace(/(?!\n)[\p{C}\p{Zl}\p{Zp}]/gu, (character)
 export function Request({ row: { requested_by: requester, inputs } }) {
   return html`<div class="request">
     ${requester ? html`<p>Requested by <b>${requester}</b></p>` : null}
-    ${inputs ? null : html`<p class="notice">The inputs are unknown, because no reachable member has the run's plan.</p>`}
+    ${inputs ? null : html`<p class="notice">The inputs are unknown, because no reachable machine has the run's plan.</p>`}
     ${Object.keys(inputs ?? {}).length
       ? html`<dl>${Object.entries(inputs).map(([name, value]) => html`<div key=${name}><dt>${reveal(name)}</dt>
           <dd>${value ? html`<code>${reveal(value)}</code>` : html`<span class="quiet-text">empty</span>`}</dd></div>`)}</dl>`

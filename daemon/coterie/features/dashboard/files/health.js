@@ -14,7 +14,7 @@ export function Page() {
       ? html`<${Status} status="warn" text=${formatCount(problems.length, "problem")} />`
       : html`<${Status} status="ok" text="healthy" />`}</span></div>
     <ul class="checks">${[...problems, ...report.checks.filter((check) => check.level === "ok")].map(({ name, level, value, fix }) => html`<li key=${name + value}>
-      <${Status} status=${level} text=${name[0].toUpperCase() + name.slice(1)} />
+      <${Status} status=${level} text=${formatCheckName(name)} />
       <div><p>${value}</p>${fix ? html`<p class="hint">${fix}</p>` : null}</div>
     </li>`)}</ul>
     <${DaemonDetails} status=${status} />
@@ -22,6 +22,9 @@ export function Page() {
       <p>For more checks of this machine, such as installed tools and disk space, run:</p><${Command} text="coterie doctor" />
     </section>`;
 }
+
+/** The names of checks are stable values of the API, which calls machines "members". */
+const formatCheckName = (name) => name.replace("members", "machines").replace(/^./, (first) => first.toUpperCase());
 
 function DaemonDetails({ status }) {
   const timeBefore = useTimeBefore(status);
@@ -31,7 +34,7 @@ function DaemonDetails({ status }) {
     Uptime: html`<${Duration} from=${timeBefore(status.uptime_s)} />`,
     Events: status.events.toLocaleString("en"),
     Data: status.data_dir,
-    Peer: status.peer,
+    "Peer ID": status.peer,
     Coterie: status.coterie,
   };
   return html`<section><h2>This daemon</h2><dl class="values">

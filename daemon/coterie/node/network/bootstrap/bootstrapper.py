@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 NEED_LABELS: Final[Mapping[Need, str]] = {
-    "members": "members",
+    "members": "machines of the coterie",
     "named": "peers listed in `bootstrap`",
     "neighbours": "public IPFS nodes",
 }

@@ -69,7 +69,7 @@ class FramedStream(trio.abc.HalfCloseableStream):
             except (StreamBroken, BadMessage) as error:
                 raise trio.BrokenResourceError(str(error)) from error
             if frame is None:
-                raise trio.BrokenResourceError("the other member aborted the stream")
+                raise trio.BrokenResourceError("the other machine aborted the stream")
             self._unread, self._has_received_eof = frame, not frame
         data = self._unread[:max_bytes]
         self._unread = self._unread[len(data) :]

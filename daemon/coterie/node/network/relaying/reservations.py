@@ -158,7 +158,7 @@ class RelayReservations:
     def _announce(self) -> None:
         members = [peer for peer in self._reservations if self._node.is_member(peer)]
         addresses = [text for relayed in self._reservations.values() for text in relayed]
-        relay_kind = "members" if len(members) == len(self._reservations) else "public nodes"
+        relay_kind = "machines of the coterie" if len(members) == len(self._reservations) else "public nodes"
         self._node.addresses.put("relayed", addresses, f"relayed by {relay_kind}")
 
     def explain_no_relay(self) -> str:
@@ -173,7 +173,7 @@ class RelayReservations:
             case _ if self._backoffs:
                 return "all candidate relays rejected the reservation"
             case _:
-                return "no member or public node that could act as a relay is connected"
+                return "no machine or public node that could act as a relay is connected"
 
     def get_active(self) -> Mapping[PeerId, tuple[str, ...]]:
         """Return the circuit addresses of each relay that has granted a reservation."""

@@ -212,7 +212,7 @@ class FileBlobs:
             if size > self._blob_bytes_max:
                 raise UserError(
                     f"{description} exceeds the blob size limit of {self._blob_bytes_max} bytes",
-                    "raise blob_bytes_max on every peer, or exclude large files",
+                    "raise blob_bytes_max on every machine, or exclude large files",
                 )
             yield chunk
 

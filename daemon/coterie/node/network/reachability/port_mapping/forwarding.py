@@ -208,7 +208,7 @@ def find_forwardable_port(bound: Sequence[str], gateway: DefaultGateway) -> int 
     for protocol, host, transport, port, *suffix in map(split_multiaddr, bound):
         if (protocol, transport) == ("ip4", "tcp") and host in ("0.0.0.0", str(gateway.local_host)) and not suffix:
             return int(port)
-    return "this peer does not listen on the interface that leads to the router"
+    return "this machine does not listen on the interface that leads to the router"
 
 
 def create_port_mapping_service(node: Node) -> PortMappingService:
