@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.calls.client import find_client
+from coterie.client.calls.client import Client, find_client
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.features.prediction.doctor import check_workflows
 from coterie.settings.settings import Settings
@@ -33,7 +33,7 @@ def cli(
         yield call
 
 
-@pytest.mark.parametrize("command", ["variable set A 1", "environment set prod --branch main"])
+@pytest.mark.parametrize("command", ["variable set A 1", "environment set prod --branch main --local"])
 def test_a_clones_directory_is_not_mistaken_for_the_added_repository(cli: Cli, tmp_path: Path, command: str) -> None:
     work = WorkTree.create(tmp_path / "app")
     arguments = (*command.split(), "--repository", str(work.directory))
@@ -41,6 +41,18 @@ def test_a_clones_directory_is_not_mistaken_for_the_added_repository(cli: Cli, t
     work.git("remote", "add", "origin", f"https://{ADDED}.git")
     stderr = cli(*arguments).err
     assert f"not to pushes to {ADDED}\n  for those, repeat this command with --repository {ADDED}\n" in stderr
+
+
+def test_a_secret_accepts_the_short_name_of_a_recorded_repository(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    recorded = {"repository": "shop", "bound_names": [ADDED]}
+    monkeypatch.setattr(Client, "repositories", lambda _: {"repositories": [recorded]})
+    assert cli("variable", "set", "A", "1", "-r", ADDED).code == 0
+    assert cli("variable", "list", "-r", "shop").lines[1].split()[0] == "A"
+    missing = ("--file", str(tmp_path / "missing"))
+    assert "cannot read" in cli("secret", "set", "KEY", "-r", "shop", *missing).err
+    assert "does not identify a repository" in cli("secret", "set", "KEY", "-r", "typo", *missing).err
 
 
 def test_local_rules_name_the_repositories_that_another_machine_can_poll(cli: Cli) -> None:

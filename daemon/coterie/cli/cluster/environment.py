@@ -2,16 +2,19 @@
 
 import shlex
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 import click
 
 from coterie.cli.cluster.secret_scopes import (
+    find_added_origin,
     format_repository,
     format_scope_options,
     format_sharing,
     is_added,
     list_environment_rules,
+    resolve_repository_name,
     warn_about_clone,
     warn_about_closed_environments,
     warn_about_other_pollers,
@@ -38,6 +41,9 @@ from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import EnvironmentDocument, EnvironmentsDocument
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.secrets.secret_validation import validate_environment
+
+_RULE_KEYS = ("branches", "tags", "approvers", "protected", "prevent_self_review")
 
 
 @click.group("environment", cls=CommandGroup)
@@ -95,6 +101,9 @@ def set_(
 
     With --branch or --tag, jobs on any other branch or tag fail and cannot read the environment's secrets and
     variables. PATTERN uses the GitHub Actions filter syntax; pull requests match `refs/pull/*/merge`.
+
+    If --repository is the directory of a clone of an added repository, the rules are also shared for that repository,
+    unless it has other shared rules or --local is given.
     """
     for option, values in (("--branch", branches), ("--tag", tags), ("--approver", approvers)):
         if not all(map(str.strip, values)):
@@ -109,8 +118,54 @@ def set_(
         **({"prevent_self_review": True} if prevent_self_review else {}),
     }
     body = rules if shared is None else {**rules, "shared": shared}
-    document: EnvironmentDocument = client.put(f"/v1/environments/{quote_segment(name)}", body)
-    _report_rules(client, document, as_json)
+    path = f"/v1/environments/{quote_segment(name)}"
+    origin = _find_origin_to_protect(client, name, scope, rules) if shared is None else ""
+    if origin:
+        origin_rules: EnvironmentDocument = client.put(path, {**rules, "repository": origin})
+        if not as_json:
+            _report_rules(client, origin_rules, as_json)
+    document: EnvironmentDocument = client.put(path, body)
+    if origin and not as_json:
+        print_message(f"  the directory {document['repository']} has a local copy of these rules")
+    else:
+        _report_rules(client, document, as_json)
+
+
+def _find_origin_to_protect(client: Client, name: str, directory: str, rules: Mapping[str, object]) -> str:
+    """Return the added repository that also gets the `rules` for its clone `directory`, or "".
+
+    Pushes ignore the rules of a directory. Rules that were shared independently of the directory are never replaced,
+    because that could loosen them. Raise UserError if they lack a kind of restriction that `rules` has.
+    """
+    requested = _list_restrictions(rules)
+    origin = find_added_origin(client, directory) if requested else ""
+    if not origin:
+        return ""
+    current = {
+        (entry["repository"], bool(entry.get("is_shared"))): entry
+        for entry in list_environment_rules(client)
+        if entry["name"] == validate_environment(name) and not entry.get("is_orphaned")
+    }
+    shared = current.get((origin, True)) or current.get(("", True))
+    own = current.get((resolve_repository_name(client, directory), False))
+    if shared is None or (own and _is_copy(own, shared) and "admin" in client.status()["roles"]):
+        return origin
+    if requested <= _list_restrictions(shared):
+        return ""
+    raise UserError(
+        f"pushes to {origin} follow other shared rules for the environment {name}, not those of a clone's directory",
+        f"to replace them, repeat this command with{format_scope_options('', origin)}; to restrict only the runs from "
+        "this directory, add --local",
+    )
+
+
+def _list_restrictions(rules: Mapping[str, object]) -> set[str]:
+    """Return the kinds of restrictions in an environment's rules."""
+    return {"branches" if key == "tags" else key for key in _RULE_KEYS if rules.get(key)}
+
+
+def _is_copy(one: Mapping[str, object], other: Mapping[str, object]) -> bool:
+    return all(one.get(key) == other.get(key) for key in _RULE_KEYS)
 
 
 @environment.command("share", epilog="Example:  coterie environment share production")
@@ -210,11 +265,17 @@ def remove(socket: Path | None, as_json: bool, repository: str | None, shared: b
     client = get_client(socket)
     previous = client.environments()["environments"]
     path = f"/v1/environments/{quote_segment(name)}"
-    document: EnvironmentsDocument = client.delete(path, repository=parse_repository_option(repository), shared=shared)
+    scope = parse_repository_option(repository)
+    document: EnvironmentsDocument = client.delete(path, repository=scope, shared=shared)
     if as_json:
         print_json(document)
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} removed the rules of environment {name}")
+    origin = find_added_origin(client, scope)
+    for rules in document["environments"] if origin else ():
+        if (rules["name"], rules["repository"]) == (validate_environment(name), origin):
+            command = f"coterie environment remove {shlex.quote(name)}{format_scope_options('', origin)}"
+            print_message(f"  the {format_sharing(rules)} rules for {origin} remain; to remove them: {command}")
     remaining = [{**rules, "closes": ()} for rules in document["environments"]]  # a removal can change `closes`
     for rules in previous:
         if {**rules, "closes": ()} not in remaining:

@@ -9,7 +9,7 @@ from coterie.cli.render.output import print_message
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
-from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, BadValue
 
 REGISTRATIONS_SHOWN_MAX = 5
 
@@ -53,10 +53,34 @@ def _list_clone_names(repository: str) -> tuple[str, ...]:
     return find_repository_names(Path(repository))
 
 
+def find_added_origin(client: Client, repository: str) -> str:
+    """Return the added repository of which the directory `repository` is a clone, or ""."""
+    names = _list_clone_names(repository)
+    return find_added_name(client, names) if names and not is_added(client, repository) else ""
+
+
+def resolve_repository_name(client: Client, repository: str) -> str:
+    """Return the name under which the values for `repository` are listed. Raise BadValue if it names no repository.
+
+    A short name, such as `shop`, is valid only if the repository is recorded under it.
+    """
+    from coterie.actions.source.git.repository_names import normalize_repository_name
+
+    try:
+        return normalize_repository_name(repository)
+    except BadValue:
+        matches = [
+            entry for entry in _list_repositories(client) if repository in (entry["repository"], entry.get("id"))
+        ]
+        if not matches:
+            raise
+        entry = min(matches, key=lambda entry: entry.get("mode") != "added")
+        return next(iter(entry.get("bound_names", ())), repository)
+
+
 def warn_about_clone(client: Client, repository: str) -> None:
     """Warn if `repository` is a clone of an added repository, whose pushes ignore what is set for the directory."""
-    names = _list_clone_names(repository)
-    if names and not is_added(client, repository) and (name := find_added_name(client, names)):
+    if name := find_added_origin(client, repository):
         print_message(f"  warning: this applies to runs from this directory, but not to pushes to {name}")
         print_message(f"  for those, repeat this command with{format_scope_options('', name)}")
 

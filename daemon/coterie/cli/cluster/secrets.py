@@ -14,6 +14,7 @@ from coterie.cli.cluster.secret_scopes import (
     format_scope_options,
     format_sharing,
     list_environment_rules,
+    resolve_repository_name,
     warn_about_clone,
     warn_about_registrations,
     warn_repository_access,
@@ -114,9 +115,7 @@ def set_secret(
         raise UserError(*SECRET_ARGUMENT_ERROR)
     scope = _select_scope(environment, dependabot), parse_repository_option(repository)
     if repository is not None:  # Reject an invalid repository before prompting for the value.
-        from coterie.actions.source.git.repository_names import normalize_repository_name
-
-        normalize_repository_name(scope[1])
+        resolve_repository_name(get_client(socket), scope[1])
     _set_value("secret", socket, as_json, scope, shared, name, _read_value(validate_name(name), file))
 
 
@@ -334,13 +333,14 @@ def remove_variable(
 
 def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository: str | None) -> None:
     """Print the stored secrets or variables, optionally only those of one repository."""
-    document = get_client(socket).list_values(kind)
+    client = get_client(socket)
+    document = client.list_values(kind)
     if repository is not None:
-        from coterie.actions.source.git.repository_names import normalize_repository_name
-
         repositories = {entry.get("repository") for entry in document["values"]} - {""}
         name = (
-            repository if repository in repositories else normalize_repository_name(parse_repository_option(repository))
+            repository
+            if repository in repositories
+            else resolve_repository_name(client, parse_repository_option(repository))
         )
         document["values"] = [entry for entry in document["values"] if entry.get("repository") == name]
     if as_json:
