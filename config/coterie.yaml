@@ -17,14 +17,14 @@ socket: null
 # Unix group whose members can use the control socket, and can therefore run any command as the daemon's user. The
 # daemon's user must be in this group. "": only the daemon's user and root have access.
 socket_group: ""
-# Display name of this peer, at most 64 characters long. null: the hostname.
+# Display name of this machine, at most 64 characters long. null: the hostname.
 name: null
 
 # Incoming connections
 
 # Multiaddrs (libp2p addresses) to listen on. Port 0 selects any free port. TCP and WebSocket are supported. For
-# peers whose firewall allows only web traffic, listen on /ip4/127.0.0.1/tcp/8411/ws behind a reverse proxy, and add
-# the proxy's address, such as /dns4/ci.example.com/tcp/443/wss, to `announce`.
+# machines whose firewall allows only web traffic, listen on /ip4/127.0.0.1/tcp/8411/ws behind a reverse proxy, and
+# add the proxy's address, such as /dns4/ci.example.com/tcp/443/wss, to `announce`.
 # Unless you set this, the daemon also listens on /ip6/::/tcp/7411 where the machine has IPv6.
 listen:
   - /ip4/0.0.0.0/tcp/7411
@@ -37,25 +37,26 @@ port_mapping: true
 # block incoming connections), `anyone` (also non-members, for up to 2 minutes and 256 KiB in each direction) or
 # `nobody`.
 relay_for: members
-# Limit on the rate at which this machine sends files and logs to other members, and separately on the rate at
+# Limit on the rate at which this machine sends files and logs to other machines, and separately on the rate at
 # which it receives them. Example: 2MB, which is 16 Mbit/s. At least 250kB. null: no limit.
 transfer_bytes_per_s_max: null
 # IP addresses, address ranges (such as 192.0.2.0/24) and peer IDs to block, for both incoming and outgoing
 # connections.
 deny: []
 # Key file of a private network, in the format that IPFS nodes use. Peers without the key receive no response, and
-# this peer cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists.
+# this machine cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists.
 network_key: null
 
 # Peer discovery, used when the stored addresses of other members do not work
 
-# Peers to try first: multiaddrs of members or of your own IPFS nodes. Each must end with /p2p/ and the peer ID.
+# Peers to try first: multiaddrs of the coterie's machines or of your own IPFS nodes. Each must end with /p2p/
+# and the peer ID.
 bootstrap: []
-# Whether to discover members on the local network with mDNS. Other hosts on that network see an unnamed libp2p
-# node.
+# Whether to discover the coterie's machines on the local network with mDNS. Other hosts on that network see
+# an unnamed libp2p node.
 local_discovery: true
-# Whether to use public infrastructure to find members: public IPFS nodes, their DHT and relays, and services that
-# report this machine's public IP address. They learn this machine's address, but nothing about the coterie.
+# Whether to use public infrastructure to find other machines: public IPFS nodes, their DHT and relays, and
+# services that report this machine's public IP address. They learn its address, but nothing about the coterie.
 # null: enabled, unless the daemon listens only on loopback addresses.
 public_network: null
 # The IPFS nodes through which to join the DHT. With `public_network: false`, only the nodes that are not in this
@@ -109,7 +110,7 @@ pause:
 # Restricts which jobs this machine runs (docs/operation/policy.md). An omitted key allows everything, and a key
 # that is set allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check
 # FILE`.
-#   submitters: [ci-server, 12D3KooW…]      # members, by name or peer ID
+#   submitters: [ci-server, 12D3KooW…]      # machines, by name or peer ID
 #   repositories: [github.com/acme/*]       # including the host; without a remote, use the directory name
 #   refs: [refs/heads/main, refs/tags/v*]   # branches and tags
 #   actions: [actions/*, acme/deploy@v2]    # actions and reusable workflows from other repositories
@@ -120,15 +121,15 @@ pause:
 #   network: none                           # only jobs without network access: `runs-on: [self-hosted, offline]`
 #   shells: false                           # no debug runs, whose failed jobs accept a `coterie shell`
 #   untrusted: false                        # no jobs from forks or Dependabot
-# `limits` restricts how much of this machine each other member can use. When a member reaches a limit, its tasks wait
-# or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach
+# `limits` restricts how much of this machine each other machine can use. When one reaches a limit, its tasks wait
+# or run elsewhere. The defaults guard against a machine that floods the coterie; normal use does not reach
 # them.
 #   limits:
-#     disk: 20GiB     # space for the member's events, source trees, plans, logs, artifacts and caches. Default: half
-#                     # of the available space (what is free, plus what members already use), which leaves the other
-#                     # half for this machine and the other members
+#     disk: 20GiB     # space for its events, source trees, plans, logs, artifacts and caches. Default: half
+#                     # of the available space (what is free, plus what the coterie already uses), which leaves the
+#                     # other half for this machine and the others
 #     queued: 2000    # tasks queued here at a time. The default exceeds normal use but keeps sorting fast
-#     running: 4      # tasks running at a time. Default: all slots, as members with fewer running tasks go first
+#     running: 4      # tasks running at a time. Default: all slots, as machines with fewer running tasks go first
 # `allow` lists the repositories whose tagged workflows this daemon registers automatically when it finds them (see
 # the `github` setting). Default: none. An entry that has no @BRANCH or @TAG suffix matches only the default branch.
 #   allow: [acme/app, acme/*@main, git.example.org/team/tool@*]
@@ -136,26 +137,26 @@ policy: {}
 
 # Scheduling. Use the same values on every member of a coterie.
 
-# Lease duration in seconds: how long a peer's claim on a task remains valid without a heartbeat from that peer. A
+# Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it. A
 # shorter lease detects a failed machine sooner, but also reassigns more tasks from machines that were only slow.
 lease_s: 12.0
-# Seconds between heartbeats. With more than 64 members online, the interval grows in proportion to their
+# Seconds between heartbeats. With more than 64 machines online, the interval grows in proportion to their
 # number.
 presence_interval_s: 10.0
-# Members are ranked for each task. Each member waits this many seconds longer than the one ranked before it, and
+# Machines are ranked for each task. Each waits this many seconds longer than the one ranked before it, and
 # then claims the task if it is still unclaimed.
 stagger_s: 0.5
 # Seconds to wait for competing claims before starting a claimed task, if the membership has just changed.
 settle_s: 0.25
-# What this machine does with a running task if it cannot reach any member before its lease expires: `continue`
-# (the task may run twice, and only one result is used) or `stop` (the task's steps are killed, and this machine
-# starts no task until a member responds).
+# What this machine does with a running task if it cannot reach any other machine before its lease expires:
+# `continue` (the task may run twice, and only one result is used) or `stop` (the task's steps are killed, and this
+# machine starts no task until another one responds).
 when_isolated: continue
 
 # Stopping tasks and the daemon
 
 # What happens to running tasks when the daemon shuts down. `release`: they are released immediately, so that other
-# members can run them. `finish`: they get three seconds to finish, and are released after that.
+# machines can run them. `finish`: they get three seconds to finish, and are released after that.
 shutdown: release
 # Grace period in seconds for stopping a step. The step receives SIGINT first, SIGTERM after three quarters of the
 # period, and SIGKILL at the end.
@@ -242,10 +243,10 @@ container_credentials: false
 
 # Gossip
 
-# Minimum number of seconds between announcements (status messages to the other members). Changes within this
+# Minimum number of seconds between announcements (status messages to the other machines). Changes within this
 # interval are batched into one announcement.
 announce_interval_s: 0.1
-# Seconds between synchronizations with a random member. Synchronization recovers events that gossip did not
+# Seconds between synchronizations with a random machine. Synchronization recovers events that gossip did not
 # deliver.
 anti_entropy_interval_s: 30.0
 
@@ -280,8 +281,9 @@ repository_interval_s: 5.0
 #   app_host: github.com                           # the only host to which the App authenticates
 #   runner_dir: /opt/actions-runner                # the extracted runner program; required on machines that run
 #                                                  # runners
-# The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.
-#   runners:                                       # the queues to serve; use the same list on several members
+# The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One machine polls each
+# queue.
+#   runners:                                       # the queues to serve; use the same list on several machines
 #     - owner: acme                                # an organization, or a single repository such as acme/app
 #       label: coterie                             # the label that jobs specify in `runs-on`
 #       max: 10                                    # maximum number of concurrent runners. Default: the number of
@@ -337,7 +339,7 @@ action_lock_ignore_unknown: false
 # Actions that this machine skips, in any version, such as [codecov/*, github/codeql-action]. `*` matches any
 # text.
 skip_actions: []
-# Whether runs that start on this machine skip the Windows and macOS jobs that no member can run. null: only runs
+# Whether runs that start on this machine skip the Windows and macOS jobs that no machine can run. null: only runs
 # of repositories that were added with `coterie repository add`.
 skip_other_platforms: null
 

@@ -84,7 +84,7 @@ class Client:
         on any peer. Return an `Execution` for "local", and a `Run` otherwise.
 
         `key` is an idempotency key, for local placement only: submitting it again returns the first execution. If that
-        execution failed and `retry` is set, a new one starts and reuses the completed steps that have not changed.
+        execution failed and `retry` is set, a new one starts and keeps the completed steps that have not changed.
 
         Lower `priority` values run first. `source` selects the source tree that is uploaded if a step needs one: True
         for the tree that contains the functions, a path for that tree, or False for none.

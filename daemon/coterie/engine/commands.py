@@ -112,7 +112,7 @@ async def prepare_retry(
 def rerun(submissions: Submissions, id_: str, *, failed: bool, step: str | None) -> ExecutionRecord:
     """Create a new execution of the same plan, with the old execution as its origin.
 
-    By default every step runs again. With `failed`, completed steps are reused. With `step`, completed steps are reused
+    By default every step runs again. With `failed`, completed steps are kept. With `step`, completed steps are kept
     except for that step and its transitive dependents.
     """
     old = submissions.find(id_)

@@ -358,8 +358,8 @@ class WorkflowEngine:
     async def rerun_workflow(self, id_: str, *, failed: bool = False, step: str | None = None) -> WorkflowResult:
         """Run the same plan as a new execution.
 
-        By default every step runs again. With `failed`, completed steps are reused. With `step`, completed steps are
-        reused except for that step and its transitive dependents.
+        By default every step runs again. With `failed`, completed steps are kept. With `step`, completed steps are
+        kept except for that step and its transitive dependents.
         """
         async with self._lock_for_execution():
             return await self.perform(commands.rerun(self.submissions, id_, failed=failed, step=step))

@@ -918,6 +918,7 @@ class RunRowDocument(TypedDict):
     why: str | None
     is_trial: NotRequired[bool]
     is_debug: NotRequired[bool]
+    is_shadow: NotRequired[bool]
     is_provisional: NotRequired[bool]
     repository: NotRequired[str]
     file: NotRequired[str]

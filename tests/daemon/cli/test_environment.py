@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cli.render.formatting import format_state_line
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.views import EnvironmentView, ValueView
 from support.cli_runner import Cli
@@ -152,6 +153,12 @@ def test_shows_that_a_run_is_waiting_for_approval(cli: Cli, fake_daemon: FakeDae
     assert "● running" in cli("list").out
     fake_daemon.run_views[RUN] = make_run_view(jobs=(replace(make_job_view("deploy"), approval="beta approved: fine"),))
     assert "beta approved: fine" in cli("status", RUN).out
+
+
+def test_watch_does_not_repeat_a_state_that_starts_the_reason() -> None:
+    assert format_state_line("waiting", 0, "", "waiting for approval by desk") == "waiting for approval by desk"
+    assert format_state_line("waiting", 0, "", "needs build") == "waiting: needs build"
+    assert format_state_line("failed", 2, "", "failed to start") == "failed (attempt 2): failed to start"
 
 
 def test_repository_watch_lists_protected_secrets_separately(cli: Cli, fake_daemon: FakeDaemon) -> None:

@@ -48,13 +48,13 @@ def test_rerun_prints_the_warnings_of_the_new_run(
     assert (result.out, "warning: it has less authority" in result.err) == (f"{RUN_2}\n", True)
 
 
-def test_status_shows_jobs_reused_by_a_rerun(cli: Cli, fake_daemon: FakeDaemon) -> None:
+def test_status_shows_jobs_kept_by_a_rerun(cli: Cli, fake_daemon: FakeDaemon) -> None:
     fake_daemon.run_views[RUN_2] = replace(
         make_run_view(RUN_2, jobs=(make_job_view("build", kept_from=RUN),)), rerun_of=RUN, run_attempt=3
     )
     output = cli("workflow", "status", RUN_2).out
     assert f"attempt 3: rerun of {RUN[:12]}" in output
-    assert f"reused from {RUN[:12]}" in output
+    assert f"kept from {RUN[:12]}" in output
     assert "ci.yml (attempt 3)" in cli("workflow", "list").out
 
 

@@ -96,7 +96,7 @@ def resume_actions_run(
     if options["skip_other_platforms"] is not None:
         run.request = replace(run.request, skips_other_platforms=options["skip_other_platforms"])
     if run.is_debugged:
-        print_message("the run was debugged, so none of its results are reused")
+        print_message("the run was debugged, so none of its jobs are kept")
     run.begin_next_attempt()
     return run_request(run.request, values, as_json, options, run)
 

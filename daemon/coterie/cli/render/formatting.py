@@ -126,6 +126,8 @@ def format_finality(run: "RunDocument") -> str:
 def format_state_line(state: str, attempt: int, elapsed: str, note: str) -> str:
     """Format a line like `failed (attempt 2) after 3.2 s: reason`, omitting empty parts."""
     text = state + (f" (attempt {attempt})" if attempt > 1 else "") + (f" after {elapsed}" if elapsed else "")
+    if text == "waiting" and note.startswith("waiting "):
+        return note
     return f"{text}: {note}" if note else text
 
 

@@ -48,6 +48,12 @@ class ListedRun(NamedTuple):
     failure: str = ""
 
 
+def _get_kind(row: RunRowDocument) -> str:
+    if row.get("is_debug"):
+        return "debug"
+    return "shadow" if row.get("is_shadow") else "trial" if row.get("is_trial") else "run"
+
+
 def describe_row(row: RunRowDocument) -> ListedRun:
     """Describe a run of the coterie. An older daemon omits the repository and the actor."""
     counts = row.get("shown_jobs") or row["jobs"]
@@ -55,7 +61,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
     branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
     return ListedRun(
         shorten_run_id(row["run"]),
-        "debug" if row.get("is_debug") else "trial" if row.get("is_trial") else "run",
+        _get_kind(row),
         format_status(
             "waiting for approval" if row.get("awaits_approval") else get_conclusion(row["status"], row["jobs"])
         )

@@ -270,7 +270,7 @@ def format_job_note(job: JobDocument) -> str:
     if job["reason"]:
         return job["reason"]
     if earlier_run := job.get("kept_from"):
-        return f"reused from {shorten_run_id(earlier_run)}"
+        return f"kept from {shorten_run_id(earlier_run)}"
     return str((job["step"] if job["status"] == "running" else job.get("approval")) or "")
 
 

@@ -104,6 +104,7 @@ class RunRowBuilder:
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,
             is_debug=run.is_debug,
+            is_shadow=run.is_shadow,
             repository=entry.repository,
             file=entry.file,
             actor=commit.actor,

@@ -75,6 +75,7 @@ class RunRow:
     why: str | None
     is_trial: bool = False
     is_debug: bool = False
+    is_shadow: bool = False
     is_provisional: bool = False
     repository: str = ""
     file: str = ""

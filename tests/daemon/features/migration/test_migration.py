@@ -3,7 +3,7 @@
 import html
 import re
 from collections.abc import AsyncGenerator, Generator
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
@@ -14,6 +14,8 @@ import pytest
 import trio
 
 from coterie.cli.forge.app import set_up_app
+from coterie.cli.render.run_list import describe_row
+from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -207,6 +209,8 @@ async def test_shadow_runs_have_no_effects_and_are_compared(world: World) -> Non
         assert authority.cache_scopes[0].endswith(":trial")
     assert not any(find_commit(run, replica.runs, replica.coterie.repositories) for run in replica.runs.all)
     assert (world.harness.list_registered(), world.list_writes()) == ({}, [])
+    row = await OverviewService(world.harness.node.service).get_row(next(iter(replica.runs.all)).id)
+    assert (row.is_trial, describe_row(asdict(row)).kind) == (True, "shadow")
     comparisons = (await world.migrate("plan")).comparisons
     [newest] = [item for item in comparisons if (item.commit, item.file) == (commit, "ci.yml")]
     assert (newest.result, newest.forge_result, newest.forge_seconds) == ("queued", "success", 90)

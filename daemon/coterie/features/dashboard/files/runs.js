@@ -113,7 +113,7 @@ function Trigger({ row }) {
   return html`${row.repository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
     ${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.is_debug ? "debug run" : row.is_trial ? "trial run" : row.event} by ${row.person || row.actor || row.submitter}</span>`;
+    <span class="quiet-text">${row.is_debug ? "debug run" : row.is_shadow ? "shadow run" : row.is_trial ? "trial run" : row.event} by ${row.person || row.actor || row.submitter}</span>`;
 }
 
 /** Format job progress, such as "2 of 5 jobs done, 1 running". */

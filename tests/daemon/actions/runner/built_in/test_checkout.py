@@ -327,3 +327,12 @@ async def test_a_ref_comes_from_the_remote_unless_the_submitted_tree_is_ahead(ha
     run_git(harness.root, "update-ref", "refs/remotes/origin/main", "HEAD")
     for ref in ("main", "new"):
         await harness.assert_succeeds(steps.format(ref, 4))
+
+
+async def test_a_single_unpacked_file_is_counted_in_the_singular(harness: CheckoutHarness) -> None:
+    harness.root = harness.root.with_name("plain")
+    harness.root.mkdir()
+    run_git(harness.root, "init", "-q", "-b", "main")
+    (harness.root / "file").write_text("")
+    await harness.assert_succeeds("- uses: actions/checkout@v5")
+    assert "Unpacked 1 file into" in harness.runner_harness.log.text

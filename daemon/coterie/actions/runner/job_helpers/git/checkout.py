@@ -46,6 +46,7 @@ from coterie.actions.runner.job_helpers.git.submitted_source import (
 from coterie.actions.source.extraction import is_pack_only, read_history, unpack_source
 from coterie.actions.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts
 from coterie.actions.source.work_tree import parse_gitlinks
+from coterie.formats.humanize import format_count
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
@@ -157,7 +158,7 @@ def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> 
         if facts is not None:
             log_line("The submitted repository has no commits yet, so all of its files are untracked.")
             _init(dest, "", facts.origin, options).run("symbolic-ref", "HEAD", facts.ref)
-        log_line(f"Unpacked {unpack_source(archive, dest)} files into {dest}")
+        log_line(f"Unpacked {format_count(unpack_source(archive, dest), 'file')} into {dest}")
         return ""
     except BadMessage as error:
         raise UserError(str(error)) from None

@@ -33,7 +33,7 @@ function Row({ run, job, steps, label, getPeerName }) {
 
 function getJobNote(job, steps) {
   if (job.reused_from) return html`reused from <a href=${buildJobPath(job.reused_from, job.id)}>an identical job</a>`;
-  if (job.kept_from) return "reused from the original run";
+  if (job.kept_from) return "kept from the original run";
   if (job.status === "running") return job.reason || job.step;
   if (job.status === "failure") {
     const step = steps?.find((candidate) => candidate.conclusion === "failure"); // the job's reason may name a step that waited for it
