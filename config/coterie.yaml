@@ -47,7 +47,7 @@ deny: []
 # this machine cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists.
 network_key: null
 
-# Peer discovery, used when the stored addresses of other members do not work
+# Peer discovery, used when the stored addresses of other machines do not work
 
 # Peers to try first: multiaddrs of the coterie's machines or of your own IPFS nodes. Each must end with /p2p/
 # and the peer ID.
@@ -135,7 +135,7 @@ pause:
 #   allow: [acme/app, acme/*@main, git.example.org/team/tool@*]
 policy: {}
 
-# Scheduling. Use the same values on every member of a coterie.
+# Scheduling. Use the same values on every machine in a coterie.
 
 # Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it. A
 # shorter lease detects a failed machine sooner, but also reassigns more tasks from machines that were only slow.

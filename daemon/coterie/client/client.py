@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from coterie.engine.model import WorkflowSpec
 
 Placement = Literal["local", "run", "job"]
-"""Where a workflow runs: on this daemon (local), entirely on one peer (run), or each step on any peer (job)."""
+"""Where a workflow runs: on this daemon (local), entirely on one machine (run), or each step on any machine (job)."""
 
 EXECUTIONS_MAX = 100
 TASKS_MAX = 100
@@ -80,8 +80,8 @@ class Client:
         `what` is a `Workflow`, the result of a decorated workflow's `.build(...)`, a `WorkflowSpec`, or the path of a
         `coterie: 1` file. `inputs` are the values of the workflow's inputs.
 
-        `placement` selects where it runs: "local" on this daemon, "run" entirely on one peer, or "job" with each step
-        on any peer. Return an `Execution` for "local", and a `Run` otherwise.
+        `placement` selects where it runs: "local" on this daemon, "run" entirely on one machine, or "job" with each
+        step on any machine. Return an `Execution` for "local", and a `Run` otherwise.
 
         `key` is an idempotency key, for local placement only: submitting it again returns the first execution. If that
         execution failed and `retry` is set, a new one starts and keeps the completed steps that have not changed.
@@ -128,7 +128,7 @@ class Client:
         - `overlap`: what to do if the previous run is still in progress: "allow" (default), "skip" or "cancel".
 
         Return a coterie.registration/1 document. Raise InvalidWorkflow if the workflow is invalid, and UserError if an
-        option is invalid or the workflow cannot run on other peers.
+        option is invalid or the workflow cannot run on other machines.
         """
         parsed_schedule = parse_schedule(schedule)
         prepared = prepare(what, None if isinstance(source, bool) else Path(source))

@@ -50,7 +50,7 @@ class Run:
 
     @property
     def id(self) -> str:
-        """The run ID, which is the same on every peer."""
+        """The run ID, which is the same on every machine."""
         return self.document["run"]
 
     @property
@@ -96,7 +96,7 @@ class Run:
 
     @property
     def peers(self) -> Mapping[str, str]:
-        """The peer that ran or is running each step, by step ID."""
+        """The machine that ran or is running each step, by step ID."""
         jobs = self.document["jobs"]
         return {job["id"]: str(job["peer"]) for job in jobs if job["peer"]}
 
@@ -146,5 +146,5 @@ class Run:
         return self
 
     def logs(self, step: str, *, attempt: int | None = None, follow: bool = False) -> Iterator[str]:
-        """Yield a step's log lines from the peer that ran it. With `follow`, continue until the step ends."""
+        """Yield a step's log lines from the machine that ran it. With `follow`, continue until the step ends."""
         return iter_lines(self._calls.log(self.id, step, attempt, follow))

@@ -46,7 +46,7 @@ class WorkerTask:
 
     @property
     def id(self) -> str:
-        """The task ID, which is the same on every peer."""
+        """The task ID, which is the same on every machine."""
         return self.document["task"]
 
     @property

@@ -131,7 +131,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     """Key file of a private network, in the format that IPFS nodes use. Peers without the key receive no response, and
     this machine cannot communicate with public nodes. null: swarm.key in data_dir, if that file exists."""
 
-    # Peer discovery, used when the stored addresses of other members do not work
+    # Peer discovery, used when the stored addresses of other machines do not work
 
     bootstrap: PeerAddresses = ()
     """Peers to try first: multiaddrs of the coterie's machines or of your own IPFS nodes. Each must end with /p2p/
@@ -200,7 +200,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     the `github` setting). Default: none. An entry that has no @BRANCH or @TAG suffix matches only the default branch.
       allow: [acme/app, acme/*@main, git.example.org/team/tool@*]"""
 
-    # Scheduling. Use the same values on every member of a coterie.
+    # Scheduling. Use the same values on every machine in a coterie.
 
     lease_s: Seconds = Field(default=12.0, ge=1.0, le=3600.0)
     """Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it. A

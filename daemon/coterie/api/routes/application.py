@@ -146,7 +146,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
 
     @routes.get("/v1/members", DASHBOARD)
     async def members() -> MembersView:
-        """List the members of the coterie, starting with this peer."""
+        """List the machines in the coterie, starting with this one."""
         return MembersView(daemon.list_members(), daemon.list_overused_invitations(), daemon.list_former_members())
 
     @routes.get("/v1/clock", DASHBOARD)
@@ -176,7 +176,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
 
     @routes.get("/v1/workflows/{run}/copies")
     async def copies(run: str) -> views.CopiesView:
-        """Wait up to a second for another member to store the run's plan and source tree, and report the progress."""
+        """Wait up to a second for another machine to store the run's plan and source tree, and report the progress."""
         return await daemon.wait_for_copy(run)
 
     @routes.get("/v1/health", DASHBOARD)
@@ -216,12 +216,12 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
 
     @routes.post("/v1/workflows/{run}/approval", DASHBOARD, WRITER)
     async def approve(run: str, body: bodies.ApprovalBody) -> views.RunView:
-        """Approve or reject the jobs that are waiting for this peer's approval."""
+        """Approve or reject the jobs that are waiting for this machine's approval."""
         return await daemon.approve(run, body.job, body.reject, body.comment)
 
     @routes.post("/v1/workflows/{run}/keep")
     async def keep(run: str, body: KeepBody) -> KeptRunView:
-        """Pin or unpin a run. All members retain the data of a pinned run indefinitely."""
+        """Pin or unpin a run. All machines retain the data of a pinned run indefinitely."""
         return await daemon.set_pinned(run, body.keep)
 
     @routes.post("/v1/invites", status=201)
@@ -265,7 +265,7 @@ def _add_stream_routes(routes: Routes, daemon: Daemon) -> None:
 
     @routes.get("/v1/workflows/{run}/artifacts/{name}", DASHBOARD, READER, media_type="application/zip")
     async def artifact(run: str, name: str) -> StreamResponse:
-        """Download an artifact as a zip file, fetching it from another peer if necessary."""
+        """Download an artifact as a zip file, fetching it from another machine if necessary."""
         return StreamResponse(lambda: daemon.open_artifact(run, name), "application/zip")
 
 

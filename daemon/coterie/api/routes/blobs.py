@@ -47,7 +47,7 @@ def add_blob_routes(routes: Routes, blobs: SharedBlobs) -> None:
 
     @routes.get(f"{BLOBS_PATH}/{{cid:path}}", media_type="application/octet-stream")
     async def get(cid: str, source: str | None = None) -> StreamResponse:
-        """Download a file from this machine, from a member, or from the IPFS node `source`.
+        """Download a file from this machine, from another one, or from the IPFS node `source`.
 
         The coterie-blob-bytes header contains the size, if it is known.
         """

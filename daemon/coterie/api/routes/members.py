@@ -63,17 +63,17 @@ class LeaveBody(bodies.NoBody):
 def add_member_routes(routes: Routes, membership: MembershipService) -> None:
     @routes.post("/v1/members/remove")
     async def remove(body: RemovalBody) -> views.RemovalView:
-        """Remove a member, and list the secrets that it had access to."""
+        """Remove a machine, and list the secrets that it had access to."""
         return await membership.remove(body.member, body.since, body.reason)
 
     @routes.post("/v1/members/replace")
     async def replace(body: RemovalBody) -> views.ReplacementView:
-        """Remove a member, and create an invitation for a replacement machine."""
+        """Remove a machine, and create an invitation for its replacement."""
         return await membership.replace(body.member, body.since, body.reason)
 
     @routes.post("/v1/members/roles")
     async def set_roles(body: RolesBody) -> views.RolesView:
-        """Replace the roles of a member."""
+        """Replace the roles of a machine."""
         return await membership.set_roles(body.member, body.roles)
 
     @routes.post("/v1/members/heir")
@@ -83,7 +83,7 @@ def add_member_routes(routes: Routes, membership: MembershipService) -> None:
 
     @routes.get("/v1/members/voters")
     async def list_voters() -> VotersView:
-        """List the members that make results final and grant protected jobs."""
+        """List the machines that make results final and grant protected jobs."""
         return membership.list_voters()
 
     @routes.post("/v1/members/voters")

@@ -21,7 +21,7 @@ class NetworkReporter(Protocol):
         ...
 
     async def recheck(self) -> None:
-        """Measure the round-trip time to each member, and repeat a failed reachability test. Wait only briefly."""
+        """Measure the round-trip time to each machine, and repeat a failed reachability test. Wait only briefly."""
         ...
 
 
@@ -50,7 +50,7 @@ def build_network_view(daemon: Daemon, reporter: NetworkReporter) -> NetworkView
 def add_network_routes(routes: Routes, build_view: Callable[[], NetworkView], reporter: NetworkReporter) -> None:
     @routes.get("/v1/network", DASHBOARD)
     async def network(recheck: bool = False) -> NetworkView:
-        """Report whether and how other peers can reach this one, and suggest fixes if they cannot.
+        """Report whether and how other machines can reach this one, and suggest fixes if they cannot.
 
         With `recheck`, first measure the round-trip times and repeat a failed test, which takes up to two seconds.
         """

@@ -98,12 +98,12 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
 def _add_app_key_routes(routes: Routes, app_keys: AppKeyOperations) -> None:
     @routes.post("/v1/github/app-key")
     async def give_app_key(body: bodies.AppKeyBody) -> AppKeyHoldersView:
-        """Give this machine's GitHub App key to a member, which uses it from its next start. Only for admins."""
+        """Give this machine's GitHub App key to another, which uses it from its next start. Only for admins."""
         return await app_keys.give(body.member, is_given=not body.withdraw)
 
 
 def _add_forge_routes(routes: Routes, forge_status: ForgeStatusProvider) -> None:
     @routes.get("/v1/github", DASHBOARD)
     async def github() -> DiscoveryView:
-        """Report which members poll GitHub, Gitea and Forgejo repositories, the next poll times, and any problems."""
+        """Report which machines poll GitHub, Gitea and Forgejo repositories, the next poll times, and any problems."""
         return forge_status.status()

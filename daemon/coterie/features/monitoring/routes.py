@@ -16,7 +16,7 @@ from coterie.features.monitoring.notifications.views import (
 def add_notification_routes(routes: Routes, notifier: NotificationsApi) -> None:
     @routes.get("/v1/notifications", DASHBOARD)
     async def notifications() -> NotificationsView:
-        """List this machine's notification targets (abbreviated), the member that sends to each, and any problems."""
+        """List this machine's notification targets (abbreviated), the machine that sends to each, and any problems."""
         return notifier.status()
 
     @routes.post("/v1/notifications/test")
