@@ -93,7 +93,7 @@ def test_variable_argument_forms(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert (result.code, "quote a value" in result.err) == (2, True)
 
 
-@pytest.mark.parametrize("arguments", [["GITHUB_X"], ["1A"], ["a-b"], [""], ["A", "--repository", "acme/app"]])
+@pytest.mark.parametrize("arguments", [["GITHUB_X"], ["1A"], ["a-b"], [""], ["A", "--repository", "acme/other"]])
 def test_invalid_name_is_rejected_before_reading_the_value(
     cli: Cli, arguments: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
