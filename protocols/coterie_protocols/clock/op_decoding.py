@@ -18,6 +18,7 @@ from coterie_protocols.clock.ops import (
     HORIZON_AUTHORS_MAX,
     HORIZON_PARTS_MAX,
     INVALIDATED_ENTRIES_MAX,
+    KEYED_ROLES,
     LABELS_MAX,
     MISSED_RUN_POLICIES,
     MS_MAX,
@@ -156,8 +157,8 @@ def _parse_set_roles(fields: Fields) -> SetRoles:
     after = fields.items("after", SUPERSEDED_ROLE_OPS_MAX, event_cid_from_text_untrusted)
     certificate = None if fields.raw("certificate") is None else parse_certificate_untrusted(fields.raw("certificate"))
     roles = _parse_roles(fields)
-    if fields.raw("vouch") is True:
-        roles = tuple(sorted((*roles, "vouch")))
+    if keyed := [role for role in KEYED_ROLES if fields.raw(role) is True]:
+        roles = tuple(sorted((*roles, *keyed)))
     return SetRoles(decode_peer_id_untrusted(fields.raw("member")), roles, seq, last, after, keep, certificate)
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping
 from coterie_protocols.clock.decision_encoding import decision_op_to_value
 from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.ops import (
+    KEYED_ROLES,
     RULES_V2,
     Cancel,
     Certificate,
@@ -94,8 +95,8 @@ def op_to_value(op: Op) -> dict[str, Value]:
             return {
                 "op": "role",
                 "member": op.member,
-                "roles": [role for role in op.roles if role != "vouch"],
-                **({"vouch": True} if "vouch" in op.roles else {}),
+                "roles": [role for role in op.roles if role not in KEYED_ROLES],
+                **{role: True for role in op.roles if role in KEYED_ROLES},
                 **_log_position_to_value(op),
                 **({"after": list(op.supersedes)} if op.supersedes else {}),
                 **({"certificate": certificate_to_value(op.certificate)} if op.certificate else {}),

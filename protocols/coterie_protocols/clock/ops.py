@@ -39,9 +39,13 @@ from coterie_protocols.names import Placement as Placement
 from coterie_protocols.names import RunId as RunId
 from coterie_protocols.names import Status as Status
 
-Role = Literal["admin", "submit", "work", "observe", "vouch"]
+Role = Literal["admin", "submit", "work", "observe", "vouch", "server"]
 ROLES: Final[frozenset[str]] = frozenset({"admin", "submit", "work", "observe"})
-"""The roles that an invitation can grant. Only a role change grants `vouch`, in a key that older peers ignore."""
+"""The roles that an invitation can grant."""
+KEYED_ROLES: Final[frozenset[Role]] = frozenset({"vouch", "server"})
+"""The roles that only a role change grants, each in a key of its own, which older peers ignore."""
+SERVER_ROLES: Final[frozenset[Role]] = frozenset({"server", "submit", "vouch", "work"})
+"""The roles that are granted with `server`, so that older peers also let a server poll, run jobs and vouch."""
 
 OPS_MAX = 64
 NEEDS_MAX = 512

@@ -145,6 +145,9 @@ class _AdminEvaluator:
                 continue
             if isinstance(op, SetSuccessor):
                 successor = op.member
+            elif isinstance(op, SetRoles) and op.member == peer:
+                own_changes = (*self._admins[peer].own_changes, AdminAction(header, op))
+                self._admins[peer] = replace(self._admins[peer], own_changes=own_changes)
             elif op.member not in self._admins and self._has_valid_last(header, op):
                 self._actions_by_target.setdefault(op.member, []).append(AdminAction(header, op))
         return successor

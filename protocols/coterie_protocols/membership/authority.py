@@ -107,7 +107,9 @@ class Authority:
     def get_role_changes(self, peer: PeerId) -> tuple[Cid, ...]:
         """Return the CIDs of the events that contain effective role changes for the peer."""
         history = self._role_histories.get(peer)
-        return () if history is None else tuple(change.header.cid for change in history.changes)
+        return (
+            () if history is None else tuple(change.header.cid for change in (*history.changes, *history.own_changes))
+        )
 
     def is_after_removal(self, event: Header) -> bool:
         """Return whether the author wrote the event after its removal."""

@@ -11,6 +11,7 @@ from coterie_protocols.identity import PeerId
 Roles = frozenset[Role]
 NO_ROLES: Final[Roles] = frozenset()
 REVOKED_JOIN_ROLES: Final[Roles] = frozenset(("work",))
+SERVER_PREREQUISITES: Final[Roles] = frozenset(("submit", "work"))
 AdminOpT_co = TypeVar("AdminOpT_co", bound=AdminOp, covariant=True)
 
 
@@ -64,6 +65,9 @@ class RoleHistory:
     `revoked_by` is the op that revoked the peer's invitation, if any. A peer with a revoked invitation is never a
     member, but the work that it finished before an admin explicitly removed it stays effective. If `in_admin_set` is
     false, the peer never has the `admin` role, whatever its invitations and role changes grant.
+
+    `own_changes` are the role changes that an admin wrote for itself. They decide only whether it is a server, because
+    older peers ignore them.
     """
 
     invited_roles: Roles
@@ -72,11 +76,12 @@ class RoleHistory:
     log_order: LogOrder
     revoked_by: AdminAction[Remove | SetRoles] | None = None
     in_admin_set: bool = False
+    own_changes: tuple[AdminAction[SetRoles], ...] = ()
 
     @property
     def is_unchanged(self) -> bool:
         """Whether the peer has exactly the roles that its invitations grant."""
-        return not (self.removals or self.changes or self.revoked_by)
+        return not (self.removals or self.changes or self.own_changes or self.revoked_by)
 
     @property
     def was_admin(self) -> bool:
@@ -96,7 +101,7 @@ class RoleHistory:
 
     def get_roles_ignoring_removals(self) -> Roles:
         """Return the roles that the peer would currently have if it had not been removed."""
-        return self._resolve_roles(self.changes)
+        return self._resolve_roles(self.changes, self.own_changes)
 
     def get_roles_at(self, event: Header) -> Roles:
         """Return the roles that the peer had when it wrote `event`."""
@@ -104,7 +109,10 @@ class RoleHistory:
             return NO_ROLES
         if self.revoked_by:
             return self.invited_roles & REVOKED_JOIN_ROLES if self.is_removed_by_others else NO_ROLES
-        return self._resolve_roles([action for action in self.changes if not self._is_unaffected_by(action, event)])
+        return self._resolve_roles(
+            [action for action in self.changes if not self._is_unaffected_by(action, event)],
+            [action for action in self.own_changes if not self._is_unaffected_by(action, event)],
+        )
 
     def precedes_removals(self, event: Header) -> bool:
         """Return whether the peer wrote `event` before all of its removals."""
@@ -123,10 +131,15 @@ class RoleHistory:
         last = get_last_unaffected(action.header, action.op)
         return last is not None and self.log_order.is_covered_by(event, last)
 
-    def _resolve_roles(self, changes: Sequence[AdminAction[SetRoles]]) -> Roles:
+    def _resolve_roles(self, changes: Sequence[AdminAction[SetRoles]], own: Sequence[AdminAction[SetRoles]]) -> Roles:
         """Return the roles that result from `changes`. Concurrent changes grant only the roles that they share."""
         latest = [frozenset(action.op.roles) for action in drop_superseded(changes)]
         roles = frozenset[Role].intersection(*latest) if latest else self.invited_roles
+        if own:
+            is_server = all("server" in action.op.roles for action in drop_superseded([*changes, *own]))
+            roles = roles | {"server"} if is_server else roles - {"server"}
+        if "server" in roles and not roles >= SERVER_PREREQUISITES:
+            roles -= {"server"}
         return roles if self.in_admin_set else roles - {"admin"}
 
 

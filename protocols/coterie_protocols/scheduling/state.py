@@ -602,7 +602,7 @@ class State:
         Equal sets of events have equal digests.
         """
         members: list[Value] = [
-            [member.peer, member.entry, sorted(member.roles)]
+            [member.peer, member.entry, sorted(member.roles - {"server"})]  # older peers do not know that role
             for member in sorted(self.members.values(), key=lambda member: member.peer)
         ]
         hasher = hashlib.sha256(encode(members))

@@ -33,7 +33,7 @@ class RemovalBody(MemberBody):
 class RolesBody(MemberBody):
     """The complete new set of roles for a member."""
 
-    roles: Annotated[tuple[Role, ...], Field(min_length=1, max_length=5)]
+    roles: Annotated[tuple[Role, ...], Field(min_length=1, max_length=6)]
 
 
 class DrainBody(bodies.NoBody):

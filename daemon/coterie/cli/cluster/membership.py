@@ -80,7 +80,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     print_message(f"on the new machine, before {document['expires_at']}: coterie join -d TOKEN")
     if roles := document.get("roles_to_set"):
         command = shlex.join(("coterie", "peer", "role", removal["name"], *roles))
-        print_message(f"an invitation cannot grant `vouch`; once the machine has joined, run here: {command}")
+        print_message(f"an invitation cannot grant all its roles; once the machine has joined, run here: {command}")
     _warn_outdated_members(removal)
     _print_exposed_secrets(removal, print_message)
 
@@ -120,11 +120,14 @@ def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
 @click.command("role", epilog="Example:  coterie peer role laptop submit work")
 @daemon_options
 @text_argument("name")
-@click.argument("roles", nargs=-1, required=True, type=click.Choice((*ROLES, "vouch")))
+@click.argument("roles", nargs=-1, required=True, type=click.Choice((*ROLES, "vouch", "server")))
 def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) -> None:
     """Set the roles of the machine NAME, replacing its current roles.
 
     The new roles apply to everything it does from now on. With `vouch`, it can act on behalf of people, as admins can.
+
+    A `server` stays on, and the admins trust it with the forge. It also has `submit`, `work` and `vouch`. If `server`
+    is the only role given, the machine keeps its current roles, and NAME can be this machine.
     """
     document: RolesDocument = get_client(socket).post("/v1/members/roles", {"member": name, "roles": roles})
     if as_json:

@@ -28,7 +28,7 @@ from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
-from coterie_protocols.clock.ops import Role
+from coterie_protocols.clock.ops import KEYED_ROLES, Role
 from coterie_protocols.encoding import Cid, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -99,9 +99,9 @@ class MembershipService:
         member = find_member(self._replica, name)
         record, member_name = self._replica.members[member], self._replica.members.get_name(member)
         labels = self._replica.members.get_invited_labels(member)
-        invitation = self.invite(tuple(sorted(record.roles - {"vouch"})), labels, 1, REPLACEMENT_VALID_S, member_name)
+        invitation = self.invite(tuple(sorted(record.roles - KEYED_ROLES)), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
-        roles_to_set = tuple(sorted(record.roles)) if "vouch" in record.roles else ()
+        roles_to_set = tuple(sorted(record.roles)) if record.roles & KEYED_ROLES else ()
         return ReplacementView(invitation.token, invitation.expires_at, removal, roles_to_set)
 
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:

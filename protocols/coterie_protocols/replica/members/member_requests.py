@@ -11,11 +11,14 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header, Tip
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import (
+    KEYED_ROLES,
     RETAINED_ENTRIES_MAX,
+    SERVER_ROLES,
     SUPERSEDED_ROLE_OPS_MAX,
     AdminOp,
     RecoveryKey,
     Remove,
+    Role,
     SetRoles,
     SetSuccessor,
 )
@@ -91,12 +94,13 @@ class MemberRequests:
     def _build_op(self, request: _MemberChange) -> AdminOp:
         member, authority = request.member, self.state.authority
         self._require_member(request)
-        if member == self.me and not self.presence.list_connected(self.state.members):
+        is_role_change = isinstance(request, RoleChangeRequested)
+        if member == self.me and not is_role_change and not self.presence.list_connected(self.state.members):
             raise TryLater(
                 "no other machine is connected to receive the change",
                 "start one; if all are lost, see: coterie recovery status",
             )
-        if member != self.me and not authority.has_role(self.me, "admin"):
+        if (member != self.me or is_role_change) and not authority.has_role(self.me, "admin"):
             raise self._build_permission_error(f"only an admin may make this change to {self.get_name(member)}")
         if isinstance(request, SuccessorChosen):
             self._require_other_admin(member)
@@ -106,7 +110,7 @@ class MemberRequests:
             keep = self._get_invitees(member)
             seq, cid = (0, None) if last is None else (last.seq, last.cid)
             return Remove(member, seq, cid, request.reason, keep, retroactive=request.since is not None)
-        return self._build_role_op(request)
+        return self.build_role_op(member, request.roles)
 
     def _require_member(self, request: _MemberChange) -> None:
         former = self.state.authority.former.get(request.member)
@@ -118,11 +122,19 @@ class MemberRequests:
         if former is None and request.member not in self.state.members:
             raise NotFound(f"no machine {request.member}", "see: coterie peer list")
 
-    def _build_role_op(self, request: RoleChangeRequested) -> SetRoles:
-        member = request.member
+    def build_role_op(self, member: PeerId, roles: frozenset[Role]) -> SetRoles:
+        """Return the op that sets a member's roles. `server` alone is added to its current roles."""
+        current = self.state.members[member].roles
+        if "server" in roles:
+            roles |= SERVER_ROLES | (current if roles == {"server"} else frozenset())
         if member == self.me:
-            raise UserError("a machine cannot change its own roles", "run the command on another admin's machine")
-        if request.roles == {"vouch"}:
+            if not (roles ^ current) <= {*KEYED_ROLES, "observe"}:
+                raise UserError(
+                    "a machine cannot change its own roles, except `server`",
+                    "run the command on another admin's machine",
+                )
+            roles = (current - {"server"}) | (roles & {"server"})
+        if roles == {"vouch"}:
             raise UserError("`vouch` cannot be a machine's only role", "add the roles submit and work")
         after = self.state.authority.get_role_changes(member)
         if len(after) > SUPERSEDED_ROLE_OPS_MAX:
@@ -130,11 +142,13 @@ class MemberRequests:
                 "the machine's roles have been changed too many times", "remove the machine and invite it again"
             )
         tip = self.clock.frontier[member]
-        if "admin" in request.roles:
+        if member == self.me:
+            keep, certificate = frozenset[bytes](), None
+        elif "admin" in roles:
             keep, certificate = frozenset[bytes](), self.issuer_key.issue_secondary_certificate(member)
         else:
             keep, certificate = self._get_invitees(member), None
-        return SetRoles(member, tuple(sorted(request.roles)), tip.seq, tip.cid, after, keep, certificate)
+        return SetRoles(member, tuple(sorted(roles)), tip.seq, tip.cid, after, keep, certificate)
 
     def _find_last_effective_event(self, member: PeerId, since: Cid | None) -> Tip | None:
         """Return the member's last event that stays effective: its latest known event, or the one before `since`."""
@@ -184,7 +198,7 @@ class MemberRequests:
         lamport = 1 + max(head.lamport for head in self.clock.heads)
         parents = () if last is None else (last,)
         # A self-removal ends the log at its own event, which the clock must know to follow a forked log.
-        position = tip if op.member == author else Tip(tip.seq + 1, Cid("next"))
+        position = tip if isinstance(op, Remove) and op.member == author else Tip(tip.seq + 1, Cid("next"))
         event = Header(position.cid, self.clock.coterie, author, position.seq, tip.cid, parents, lamport, 0)
         return self.state.simulate_authority(event, op)
 
