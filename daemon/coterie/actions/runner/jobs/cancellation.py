@@ -11,13 +11,12 @@ class Cancellation:
     """A cancellation request for a run or a job.
 
     Unlike a trio cancel scope, it interrupts only the work inside `interruptible`, so the caller can still run cleanup
-    such as `always()` steps. A request propagates to every child.
+    such as `always()` steps.
     """
 
     def __init__(self) -> None:
         self.reason: str | None = None
         self._scopes: set[trio.CancelScope] = set()
-        self._children: set[Cancellation] = set()
 
     def request(self, reason: str) -> None:
         """Interrupt the running work. Only the first request's reason is recorded."""
@@ -26,8 +25,6 @@ class Cancellation:
         self.reason = reason
         for scope in self._scopes:
             scope.cancel()
-        for child in tuple(self._children):
-            child.request(reason)
 
     @contextmanager
     def interruptible(self) -> Generator[trio.CancelScope]:
@@ -40,18 +37,6 @@ class Cancellation:
                 yield scope
             finally:
                 self._scopes.discard(scope)
-
-    @contextmanager
-    def create_child(self) -> Generator["Cancellation"]:
-        """Yield a child that can be cancelled on its own, and is also cancelled with this one."""
-        child = Cancellation()
-        self._children.add(child)
-        if self.reason is not None:
-            child.request(self.reason)
-        try:
-            yield child
-        finally:
-            self._children.discard(child)
 
 
 class Timeouts:

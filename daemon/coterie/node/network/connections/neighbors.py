@@ -45,10 +45,6 @@ class Neighbors:
         self.reset_event.set()
         self.reset_event = trio.Event()
 
-    def get_purposes(self) -> dict[PeerId, tuple[str, ...]]:
-        """Return the human-readable purposes of each neighbor."""
-        return {peer: tuple(purposes) for peer, purposes in self._purposes.items()}
-
     @contextmanager
     def retain(self, peer: PeerId, purpose: str) -> Generator[bool]:
         """Allow `peer` to stay connected during the context. Yield False if there are too many neighbors."""

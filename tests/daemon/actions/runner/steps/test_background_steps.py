@@ -95,25 +95,22 @@ async def test_waiting_for_a_cancelled_step_is_not_a_failure() -> None:
 
 
 async def test_cancellation_interrupts_only_the_interruptible_block(autojump_clock: trio.testing.MockClock) -> None:
-    parent, messages = Cancellation(), list[str]()
-    with parent.create_child() as child, parent.create_child() as sibling:
-        async with trio.open_nursery() as nursery:
+    cancellation, messages = Cancellation(), list[str]()
+    async with trio.open_nursery() as nursery:
 
-            @nursery.start_soon
-            async def _() -> None:
-                with child.interruptible() as scope:
-                    await trio.sleep(100)
-                assert scope.cancelled_caught
-                await trio.sleep(1)
-                messages.append("last words")
+        @nursery.start_soon
+        async def _() -> None:
+            with cancellation.interruptible() as scope:
+                await trio.sleep(100)
+            assert scope.cancelled_caught
+            await trio.sleep(1)
+            messages.append("last words")
 
-            await trio.sleep(5)
-            child.request("enough of it")
-            child.request("again")
-        assert (child.reason, sibling.reason, messages) == ("enough of it", None, ["last words"])
-        parent.request("the end")
-        assert (child.reason, sibling.reason) == ("enough of it", "the end")
-    with parent.create_child() as late, late.interruptible() as scope:
+        await trio.sleep(5)
+        cancellation.request("enough of it")
+        cancellation.request("again")
+    assert (cancellation.reason, messages) == ("enough of it", ["last words"])
+    with cancellation.interruptible() as scope:
         await trio.sleep(100)
     assert scope.cancelled_caught
     assert trio.current_time() < 50
