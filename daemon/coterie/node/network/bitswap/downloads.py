@@ -99,7 +99,7 @@ class Downloads:
         self._transfers.setdefault(peer, []).append(transfer)
         stream: INetStream | None = None
         try:
-            with self._node.neighbors.retain(peer, "blob provider"):
+            with self._node.neighbors.retain(peer):
                 stream = await self._open(peer)
                 await self._advance(transfer, stream, lambda: transfer.walk.size_bytes is not None)
                 assert transfer.walk.size_bytes is not None

@@ -60,7 +60,7 @@ class Bitswap:
         """Run until cancelled. Peers in `blob_readers` may stay connected while idle."""
         with ExitStack() as stack:
             for peer in self._readers - {ANYONE}:
-                stack.enter_context(self._node.neighbors.retain(PeerId(peer), "authorized blob reader"))
+                stack.enter_context(self._node.neighbors.retain(PeerId(peer)))
             await self._server.run()
 
     def _advertise_to_reader(self, link: Link) -> None:

@@ -119,7 +119,7 @@ class BlockServer:
         peer = client.link.peer
         with ExitStack() as stack:
             if self._may_read(peer) and not self._node.is_member(peer):
-                stack.enter_context(self._node.neighbors.retain(peer, "blob reader"))
+                stack.enter_context(self._node.neighbors.retain(peer))
             try:
                 await self._respond_until_idle(client)
             except StreamBroken as error:

@@ -1,7 +1,7 @@
 """Connects a search to the running node: reports which peers are needed, dials them and records the results."""
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from coterie.node.network.connections.dialer import DialAttempt
     from coterie.node.network.node import Node
 
-PURPOSE: Final = "bootstrap"
 """The reason recorded for keeping a non-member as a neighbor when it was found by bootstrapping."""
 
 
@@ -111,7 +110,7 @@ class NodeConnector:
         """Keep `peer` as a neighbor until the connection ends."""
         session = self._node.connections.get_session(peer)
         if session is not None:
-            with self._node.neighbors.retain(peer, PURPOSE):
+            with self._node.neighbors.retain(peer):
                 await session.closed.wait()
             if peer not in self._configured_peers:
                 self._node.neighbors.record_disconnect(peer, trio.current_time())

@@ -4,6 +4,7 @@ They may stay connected for as long as they are needed, but have no access to th
 connections and drop most peers within a minute. A node that has disconnected is not redialed during a cooldown.
 """
 
+from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Final
@@ -18,10 +19,10 @@ COOLDOWN_S: Final = 600.0
 
 
 class Neighbors:
-    """The current neighbors and the purposes for which they are kept."""
+    """The current neighbors, each with the number of its users."""
 
     def __init__(self) -> None:
-        self._purposes: dict[PeerId, list[str]] = {}
+        self._users = Counter[PeerId]()
         self._cooldown_until: dict[PeerId, float] = {}
         self.reset_event = trio.Event()
         """Set, then replaced, when all cooldowns are cleared."""
@@ -29,7 +30,7 @@ class Neighbors:
         """The relays that have granted a reservation. They are exempt from the cooldown."""
 
     def __contains__(self, peer: object) -> bool:
-        return peer in self._purposes
+        return peer in self._users
 
     def record_disconnect(self, peer: PeerId, now: float) -> None:
         """Start the cooldown for `peer`. `now` is monotonic time in seconds."""
@@ -46,15 +47,13 @@ class Neighbors:
         self.reset_event = trio.Event()
 
     @contextmanager
-    def retain(self, peer: PeerId, purpose: str) -> Generator[bool]:
+    def retain(self, peer: PeerId) -> Generator[bool]:
         """Allow `peer` to stay connected during the context. Yield False if there are too many neighbors."""
-        if len(self._purposes) >= NEIGHBORS_MAX and peer not in self._purposes:
+        if len(self._users) >= NEIGHBORS_MAX and peer not in self._users:
             yield False
             return
-        self._purposes.setdefault(peer, []).append(purpose)
+        self._users[peer] += 1
         try:
             yield True
         finally:
-            self._purposes[peer].remove(purpose)
-            if not self._purposes[peer]:
-                del self._purposes[peer]
+            self._users -= Counter((peer,))

@@ -132,7 +132,7 @@ def open_lookup_connections(node: Node, protocol: str) -> Generator[LookupConnec
 def retain_for_lookup(node: Node, peer: PeerId) -> Generator[None]:
     """Keep `peer` as a neighbor during the context, then disconnect if it was connected only for this lookup."""
     was_connected = node.connections.get_session(peer) is not None
-    with node.neighbors.retain(peer, "DHT"):
+    with node.neighbors.retain(peer):
         yield
     session = node.connections.get_session(peer)
     if session and not was_connected and peer not in node.neighbors and not node.is_member(peer):

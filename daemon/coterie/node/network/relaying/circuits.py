@@ -151,7 +151,7 @@ class RelayClient:
     async def _retain_relay(self, circuit: Circuit) -> None:
         """Keep a non-member relay as a neighbor while the circuit is open."""
         if not self._node.is_member(circuit.relay):
-            with self._node.neighbors.retain(circuit.relay, "relay"):
+            with self._node.neighbors.retain(circuit.relay):
                 await circuit.closed.wait()
 
     async def _accept(self, link: Link, stream: "INetStream") -> None:

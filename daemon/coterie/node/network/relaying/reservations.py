@@ -97,7 +97,7 @@ class RelayReservations:
         """Reserve, advertise and renew until the connection closes, the relay rejects us or no relay is needed."""
         is_member = self._node.is_member(link.peer)
         try:
-            with nullcontext() if is_member else self._node.neighbors.retain(link.peer, "relay"):
+            with nullcontext() if is_member else self._node.neighbors.retain(link.peer):
                 while self._reachability.needs_relay:
                     reserved_s = await self._reserve(link)
                     if reserved_s is None:

@@ -156,7 +156,7 @@ class RelayServer:
 
     async def _retain_non_member(self, link: Link) -> None:
         """Keep a non-member as a neighbor during its reservation, so that its connection does not expire."""
-        with self._node.neighbors.retain(link.peer, "relay client"):
+        with self._node.neighbors.retain(link.peer):
             with trio.move_on_after(self._limits.reservation_s):
                 await link.connection.event_closed.wait()
 
