@@ -81,84 +81,6 @@ def push_and_succeed(daemon: DaemonProcess, work: WorkTree, files: dict[str, str
     return commit
 
 
-def test_a_job_pushes_to_a_bare_repository_on_another_member(tmp_path):
-    work = WorkTree.create(tmp_path / "work")
-    work.commit({"README": ""})
-    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
-    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
-    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
-        add_repository(one, tmp_path / "app.git")
-        push_and_succeed(one, work, {FILE: build_workflow(PUSH)})
-        work.git("pull", "--quiet", "origin", "main")
-        assert work.git("log", "-1", "--format=%s") == "scraped"
-        push_and_succeed(one, work, {FILE: build_workflow("true")})
-        assert len(list_runs(one)) == 2, "the job's push started no run"
-
-
-CALLS = {
-    FILE: """
-on: push
-jobs:
-  call:
-    uses: ./.github/workflows/middle.yml
-    secrets: {first: "${{ secrets.GITHUB_TOKEN }}", second: "Bearer ${{ secrets.UNSET || github.token }}"}
-""",
-    ".github/workflows/middle.yml": """
-on: {workflow_call: {secrets: {first: {required: true}, second: {required: true}}}}
-jobs:
-  explicit:
-    uses: ./.github/workflows/inner.yml
-    secrets: {first: "${{ github.token }}", second: "${{ secrets.second }}"}
-  inherited: {uses: ./.github/workflows/inner.yml, secrets: inherit}
-""",
-    ".github/workflows/inner.yml": """
-on: {workflow_call: {secrets: {first: {required: true}, second: {required: true}}}}
-jobs:
-  work:
-    runs-on: ubuntu-latest
-    steps:
-      - run: test -n "$TOKEN" && test "${{ secrets.first }},${{ secrets.second }}" = "$TOKEN,Bearer $TOKEN"
-        env: {TOKEN: "${{ github.token }}"}
-""",
-}
-
-
-def test_a_call_passes_the_token_as_a_secret(tmp_path, monkeypatch):
-    work = WorkTree.create(tmp_path / "work")
-    work.commit({"README": ""})
-    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
-    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
-    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
-        add_repository(one, tmp_path / "app.git")
-        push_and_succeed(one, work, CALLS)
-        monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path / "local"))
-        local = one.run_command("run", work.directory / FILE, "--secret", "GITHUB_TOKEN=supplied")
-        assert local.code == 0, local.stdout + local.stderr
-
-
-def test_a_job_without_permissions_pushes_only_if_the_repository_allows_it(tmp_path):
-    work = WorkTree.create(tmp_path / "work")
-    work.commit({"README": ""})
-    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
-    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
-    rejected = f"({PUSH}) 2>&1 | grep -e --default-permissions"
-    after_skipped_job = "  mac: {runs-on: macos-latest, steps: [{run: x}]}\n  work:\n    needs: mac\n"
-
-    def build_without_permissions(line: str) -> str:
-        return build_workflow(line, permissions="").replace("permissions: \n", "")
-
-    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
-        add_repository(one, tmp_path / "app.git")
-        push_and_succeed(one, work, {FILE: build_without_permissions(rejected)})
-        add_repository(one, tmp_path / "app.git", "--default-permissions", "write")
-        add_repository(one, tmp_path / "app.git")  # keeps the option
-        push_and_succeed(one, work, {FILE: build_workflow(rejected, permissions="read-all")})
-        push_and_succeed(one, work, {FILE: build_without_permissions(rejected).replace("  work:\n", after_skipped_job)})
-        push_and_succeed(one, work, {FILE: build_without_permissions(PUSH)})
-        work.git("pull", "--quiet", "origin", "main")
-        assert work.git("log", "-1", "--format=%s") == "scraped"
-
-
 @pytest.fixture(scope="module")
 def gitea():
     with serve_gitea() as server:
@@ -477,3 +399,83 @@ def test_a_scheduled_scraper_commits_ten_times_while_machines_are_killed_in_turn
         assert set(list_statuses(daemons[0])) == {"success"}
     work.git("pull", "--quiet", "origin", "main")
     assert work.git("log", "--format=%s").splitlines().count("scraped") >= 10
+
+
+@pytest.fixture(scope="module")
+def one(tmp_path_factory):
+    """A daemon without slots, whose jobs run on another. Its tests come last, because idle daemons use CPU too."""
+    with start_pair(tmp_path_factory.mktemp("pair"), {"slots": 0}, {}) as (daemon, _):
+        yield daemon
+
+
+@pytest.fixture
+def work(tmp_path, one):
+    """A clone of a bare repository that `one` polls during the test."""
+    work = WorkTree.create(tmp_path / "work")
+    work.commit({"README": ""})
+    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
+    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
+    add_repository(one, tmp_path / "app.git")
+    yield work
+    assert one.run_command("repository", "remove", tmp_path / "app.git").code == 0
+
+
+def test_a_job_pushes_to_a_bare_repository_on_another_member(one, work):
+    earlier = len(list_runs(one))
+    push_and_succeed(one, work, {FILE: build_workflow(PUSH)})
+    work.git("pull", "--quiet", "origin", "main")
+    assert work.git("log", "-1", "--format=%s") == "scraped"
+    push_and_succeed(one, work, {FILE: build_workflow("true")})
+    assert len(list_runs(one)) == earlier + 2, "the job's push started no run"
+
+
+CALLS = {
+    FILE: """
+on: push
+jobs:
+  call:
+    uses: ./.github/workflows/middle.yml
+    secrets: {first: "${{ secrets.GITHUB_TOKEN }}", second: "Bearer ${{ secrets.UNSET || github.token }}"}
+""",
+    ".github/workflows/middle.yml": """
+on: {workflow_call: {secrets: {first: {required: true}, second: {required: true}}}}
+jobs:
+  explicit:
+    uses: ./.github/workflows/inner.yml
+    secrets: {first: "${{ github.token }}", second: "${{ secrets.second }}"}
+  inherited: {uses: ./.github/workflows/inner.yml, secrets: inherit}
+""",
+    ".github/workflows/inner.yml": """
+on: {workflow_call: {secrets: {first: {required: true}, second: {required: true}}}}
+jobs:
+  work:
+    runs-on: ubuntu-latest
+    steps:
+      - run: test -n "$TOKEN" && test "${{ secrets.first }},${{ secrets.second }}" = "$TOKEN,Bearer $TOKEN"
+        env: {TOKEN: "${{ github.token }}"}
+""",
+}
+
+
+def test_a_call_passes_the_token_as_a_secret(tmp_path, one, work, monkeypatch):
+    push_and_succeed(one, work, CALLS)
+    monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path / "local"))
+    local = one.run_command("run", work.directory / FILE, "--secret", "GITHUB_TOKEN=supplied")
+    assert local.code == 0, local.stdout + local.stderr
+
+
+def test_a_job_without_permissions_pushes_only_if_the_repository_allows_it(tmp_path, one, work):
+    rejected = f"({PUSH}) 2>&1 | grep -e --default-permissions"
+    after_skipped_job = "  mac: {runs-on: macos-latest, steps: [{run: x}]}\n  work:\n    needs: mac\n"
+
+    def build_without_permissions(line: str) -> str:
+        return build_workflow(line, permissions="").replace("permissions: \n", "")
+
+    push_and_succeed(one, work, {FILE: build_without_permissions(rejected)})
+    add_repository(one, tmp_path / "app.git", "--default-permissions", "write")
+    add_repository(one, tmp_path / "app.git")  # keeps the option
+    push_and_succeed(one, work, {FILE: build_workflow(rejected, permissions="read-all")})
+    push_and_succeed(one, work, {FILE: build_without_permissions(rejected).replace("  work:\n", after_skipped_job)})
+    push_and_succeed(one, work, {FILE: build_without_permissions(PUSH)})
+    work.git("pull", "--quiet", "origin", "main")
+    assert work.git("log", "-1", "--format=%s") == "scraped"
