@@ -23,6 +23,8 @@ Workflows:
   coterie.actions.source.work_tree:BYTES_MAX: Total size of the modified and new files in a source tree
 
 Jobs and steps:
+  coterie.actions.sandbox.processes.split_overlays:COPIED_BYTES_MAX:
+    Files that an ordinary user's job can replace directly in a system directory that contains a mount
   coterie.actions.runner.jobs.runner_settings:JOB_MINUTES: Default of a job's `timeout-minutes`
   coterie_protocols.names:OUTPUTS_MAX: Outputs of a job on a coterie
   coterie.actions.runner.jobs.job:OUTPUTS_CHARS_MAX: Total length of a job's outputs

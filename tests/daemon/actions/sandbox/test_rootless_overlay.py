@@ -13,6 +13,7 @@ from coterie.actions.sandbox.isolation import rootless_overlay
 from coterie.actions.sandbox.isolation.rootless_overlay import update_skeleton
 from coterie.actions.sandbox.processes import namespaces
 from coterie.actions.sandbox.processes.namespaces import enter_sandbox
+from coterie.actions.sandbox.processes.split_overlays import COPIED_BYTES_MAX
 from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNS, LIBC, MS_PRIVATE, MS_REC, mount, unshare
 
 NOBODY = 65534
@@ -45,7 +46,9 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield top
 
 
-def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None, skeleton: str = "own/machine") -> str:
+def run_as_nobody(
+    machine: Path, script: str, mount_point: Path | None = None, skeleton: str = "own/machine", kind: str = "tmpfs"
+) -> str:
     """Run a script as `nobody` in a sandbox with overlays on that user's skeleton, and return its output.
 
     `skeleton` is relative to `machine`.
@@ -59,7 +62,7 @@ def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None, s
             if mount_point is not None:
                 unshare(CLONE_NEWNS)
                 mount("", "/", MS_REC | MS_PRIVATE)
-                mount("tmpfs", str(mount_point), 0)
+                mount(kind, str(mount_point), 0)
                 pytest.MonkeyPatch().setattr(namespaces, "PRIVATE_DIRS", ())  # they would hide `machine`
             os.setgroups([])
             os.setresgid(NOBODY, NOBODY, NOBODY)
@@ -171,6 +174,33 @@ def test_a_mount_that_appears_just_before_the_job_starts_gets_its_own_overlay(ma
     (storage := machine / "usr/lib/engine storage").mkdir(parents=True)
     script = f"cd {machine}/usr; echo new > bin/new && cat bin/new && stat -f -c %T bin lib/*"
     assert run_as_nobody(machine, script, mount_point=storage) == "new\noverlayfs\noverlayfs\n"
+
+
+@as_root
+@pytest.mark.parametrize("kind", ["tmpfs", "proc"])  # the second cannot be the layer of an overlay
+def test_the_parents_of_a_mount_are_writable(machine: Path, kind: str) -> None:
+    (drivers := machine / "usr/lib/wsl/drivers").mkdir(parents=True)
+    (machine / "usr/lib/os-release").write_text("old\n")
+    (machine / "usr/lib/link").symlink_to("os-release")
+    (machine / "usr/lib/large").write_bytes(bytes(COPIED_BYTES_MAX + 1))
+    script = f"""
+    set -e; cd {machine}/usr
+    mkdir games lib/package && cat lib/link && wc -c <lib/large
+    echo new >lib/new && mv lib/new lib/os-release && cat lib/link
+    test ! -w lib/large && ls lib lib/wsl
+    """
+    output = run_as_nobody(machine, script, mount_point=drivers, kind=kind).split()
+    assert output[:3] == ["old", str(COPIED_BYTES_MAX + 1), "new"]
+    assert output[3:] == ["lib:", "large", "link", "os-release", "package", "wsl", "lib/wsl:", "drivers"]
+    assert (machine / "usr/lib/os-release").read_text() == "old\n"
+    assert not (machine / "usr/games").exists()
+
+
+@as_root
+def test_a_mount_beside_a_private_file_does_not_reveal_it(machine: Path) -> None:
+    (mount_point := machine / "etc/mounted").mkdir()
+    script = f"cd {machine}/etc; echo new >>hosts; cat hosts secret private/file || true"
+    assert run_as_nobody(machine, script, mount_point=mount_point) == "old hosts\nnew\n"
 
 
 @as_root

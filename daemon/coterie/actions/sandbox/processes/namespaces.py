@@ -25,10 +25,10 @@ from coterie.actions.sandbox.processes.overlayfs import (
     create_empty_tree,
     create_overlay,
     enter_private_root,
-    exclude_submounts,
 )
 from coterie.actions.sandbox.processes.permissions import DEVICES, ROOT_CAPABILITIES
 from coterie.actions.sandbox.processes.shifted_root import ShiftedRoot, copy_device
+from coterie.actions.sandbox.processes.split_overlays import create_split_overlays
 from coterie.actions.sandbox.processes.system_calls import (
     CLONE_NEWIPC,
     CLONE_NEWNET,
@@ -196,21 +196,23 @@ def _build_mounts(
 ) -> None:
     overlay_dirs, skeleton_dir, layers_dir = overlay_config
     system_dirs = [path for path in overlay_dirs if path not in shown]
+    overlays: dict[str, int] = {}
     if system_dirs and os.geteuid() != 0:
         # The kernel rejects an overlay on a directory that contains the skeleton, which is one of its layers. The
         # directories that the job does not see need no overlays.
         skeleton = [os.path.realpath(skeleton_dir)] if skeleton_dir else []
         unseen = [path for path in (*hidden, *PRIVATE_DIRS) if skeleton and skeleton[0].startswith(f"{path}/")]
-        system_dirs = exclude_submounts(system_dirs, [*skeleton, *unseen])
-    overlays: dict[str, int] = {}
+        overlays = create_split_overlays(system_dirs, [*skeleton, *unseen], hidden, f"{layers_dir}/part", skeleton_dir)
+        system_dirs = []
+    split = list(overlays)
     for number, path in enumerate((*system_dirs, *(path for path in overlay_dirs if path in shown))):
         try:
             overlays[path] = create_overlay(path, f"{layers_dir}/{number}", skeleton_dir)
         except FileNotFoundError:
             if os.path.exists(path):  # otherwise the host has removed the directory since it was listed
                 raise
-    system_overlays = [path for path in system_dirs if path in overlays]
-    submounts = clone_submounts(system_overlays) if system_overlays else {}
+    system_overlays = [*split, *(path for path in system_dirs if path in overlays)]
+    submounts = clone_submounts(system_overlays) if system_dirs else {}
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
     spare_disk = create_empty_tree(f"{layers_dir}/mnt")
     more_shown, aliases, extra_devices, masked = read_paths()

@@ -84,27 +84,6 @@ def enter_private_root(root: int) -> None:
     os.close(root)
 
 
-def exclude_submounts(paths: list[str], omitted: list[str]) -> list[str]:
-    """Return `paths`, replacing each that contains a mount point with its subdirectories that contain none.
-
-    An unprivileged overlay cannot cover mount points. Container engines add and remove some in /var/lib at any time, so
-    call this only inside the job's private mount namespace, where no new mounts can appear.
-
-    The `omitted` directories count as mount points, and are left out of the result.
-    """
-    mount_points = [*list_mount_points(), *omitted]
-    pending, directories = list(paths), set[str]()
-    while pending:
-        directory = pending.pop()
-        if directory in omitted:
-            continue
-        if not any(_is_below(mount_point, [directory]) for mount_point in mount_points):
-            directories.add(directory)
-        elif os.access(directory, os.R_OK | os.X_OK):
-            pending += [entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)]
-    return sorted(directories)
-
-
 def clone_submounts(paths: list[str]) -> dict[str, int]:
     """Clone the mounts under `paths` recursively, and return their descriptors by mount point."""
     submounts: dict[str, int] = {}
