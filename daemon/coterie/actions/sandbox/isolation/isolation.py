@@ -14,6 +14,7 @@ from typing import Final, Literal
 import coterie
 import coterie_protocols
 from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
+from coterie.actions.sandbox.isolation.host_homes import find_host_homes
 from coterie.actions.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
 from coterie.actions.sandbox.processes.landlock import can_scope_abstract_sockets
@@ -322,15 +323,17 @@ def build_confinement(
 
     Toolchains, the directories on the search path, the programs in /tmp that those link to, and Python are exposed.
     """
-    homes = get_user_homes()
+    homes, host_homes = get_user_homes(), find_host_homes()
+    # WSL appends the PATH of Windows, whose programs cannot run in a sandbox.
+    program_dirs = [path for path in search_path.split(":") if path.startswith("/") and not is_below(path, host_homes)]
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
-    private_dirs = (*homes, runtime, str(work_dir), *map(str, settings.hidden))
+    private_dirs = (*homes, *host_homes, runtime, str(work_dir), *map(str, settings.hidden))
     dirs_to_hide = (*_HIDDEN_DIRS, *private_dirs, *map(str, _find_data_dirs()))
     hidden = {os.path.realpath(path) for path in dirs_to_hide if path} - _NEVER_HIDDEN
     toolchains, read_only_paths = find_toolchain_dirs(homes, os.environ, is_strict)
     needed = (
         *map(str, (*settings.shown, *settings.tool_caches)),
-        *(find_installation_root(path) for path in search_path.split(":") if path.startswith("/")),
+        *map(find_installation_root, program_dirs),
         *(*toolchains, *read_only_paths),
         *list_runtime_paths(),
         os.path.dirname(os.path.realpath("/etc/resolv.conf")),
