@@ -34,6 +34,9 @@ _OWNERSHIP_COMMANDS = ("chown", "chgrp")
 """Commands whose arguments may name users that are not mapped in the root namespace."""
 _OVERFLOW_ID = 65534
 """The ID of `nobody`, and the apparent owner of every file whose real owner is not mapped in the namespace."""
+_HOSTED_USER = "runner"
+_COMMAND_CHARS_MAX = 4096
+"""As in sudo, SUDO_COMMAND is truncated, because the kernel limits the size of a variable."""
 _BIN_DIR = "/usr/bin"
 _INIT_DIR = "/etc/init.d"
 _SUPPORTED_LOCALES = "/usr/share/i18n/SUPPORTED"
@@ -62,9 +65,14 @@ def _emulate(name: str, arguments: list[str]) -> int:
 
 def _run_sudo(arguments: list[str]) -> int:
     options, command = parse_sudo_arguments(arguments)
+    user = options.get("u", "root")
+    is_root, is_own = user in ("root", "#0"), _is_own_account(user)
+    assigned: dict[str, str] = {}
     while command and command[0].partition("=")[1] and command[0].partition("=")[0].isidentifier():
         name, _, value = command.pop(0).partition("=")
-        os.environ[name] = value
+        assigned[name] = value
+    os.environ.update(_describe_caller(command), **({"USER": "root", "LOGNAME": "root"} if is_root else {}))
+    os.environ.update(assigned)
     if options.keys() & {"s", "i"}:
         # No profile is loaded, because it would remove the job's commands from PATH.
         shell = shutil.which("bash") or "/bin/sh"
@@ -73,8 +81,9 @@ def _run_sudo(arguments: list[str]) -> int:
         return 0
     if "D" in options:
         os.chdir(options["D"])
-    user = options.get("u", "root")
-    if user not in ("root", "#0", str(os.geteuid()), _get_user_name()):
+    if is_own and not is_root:
+        _exec(command)
+    if not is_root:
         if os.geteuid() != 0 and not _has_subordinate_ids():
             return report_error("sudo", f"jobs cannot run as user {user} on this machine; {SUBUID_HINT}")
         become_root()
@@ -102,6 +111,25 @@ def _run_sudo(arguments: list[str]) -> int:
     if os.path.basename(command[0]) == "locale-gen" and command[1:] and REMEDY_VARIABLE in os.environ:
         _enable_locales(command[1:])
     return _exec(command)
+
+
+def _describe_caller(command: list[str]) -> dict[str, str]:
+    """Return the variables in which sudo tells a command who has run it."""
+    return {
+        "SUDO_USER": os.environ.get("USER") or _get_user_name() or _HOSTED_USER,
+        "SUDO_UID": str(os.getuid()),
+        "SUDO_GID": str(os.getgid()),
+        "SUDO_COMMAND": " ".join(command)[:_COMMAND_CHARS_MAX],
+    }
+
+
+def _is_own_account(user: str) -> bool:
+    """Return whether a user is the job's own. Under `sudo`, that user appears as root, and cannot be switched to."""
+    own_ids = (str(os.geteuid()), *((os.environ.get("SUDO_UID"),) if os.geteuid() == 0 else ()))
+    try:
+        return str(pwd.getpwnam(user).pw_uid) in own_ids
+    except KeyError:
+        return user == _HOSTED_USER or user.removeprefix("#") in own_ids
 
 
 def _enable_locales(names: list[str]) -> None:

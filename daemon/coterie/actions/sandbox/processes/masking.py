@@ -31,6 +31,7 @@ _ALWAYS_MASKED = (
     *("/etc/coterie", "/usr/local/src", "/sys/firmware", "/sys/fs/bpf", "/sys/fs/pstore"),
     *("/sys/kernel/debug", "/sys/kernel/tracing"),
 )
+_HOSTED_USER = b"runner"
 _PASSWD_FILE = "/etc/passwd"
 _GROUP_FILE = "/etc/group"
 _STAGING_DIR = "/dev/.masks"
@@ -102,7 +103,7 @@ def _scan(directory: str) -> list[os.DirEntry[str]]:
 class Masks:
     """Replaces directories by empty, writable ones, and deletes or empties files. The host's are never modified.
 
-    Conda's records are redacted instead, /etc/passwd gets the line `account`, and /etc/group a `docker` group. The
+    Conda's records are redacted instead, /etc/passwd gets the line `account`, and /etc/group GitHub's groups. The
     replacements are in `scratch_dir`. Create this object while that is still writable.
     """
 
@@ -113,7 +114,9 @@ class Masks:
         """Each file, with the function that rewrites it unless it is to be hidden."""
         if account:
             self._files[os.path.realpath(_PASSWD_FILE)] = lambda content: set_account(content, os.fsencode(account))
-            self._files[os.path.realpath(_GROUP_FILE)] = lambda content: add_docker_group(content, os.fsencode(account))
+            self._files[os.path.realpath(_GROUP_FILE)] = lambda content: add_hosted_groups(
+                content, os.fsencode(account)
+            )
         self._scratch = create_empty_tree(scratch_dir)
         self._directories = {
             path: create_empty_tree(f"{scratch_dir}/{number}")
@@ -158,18 +161,24 @@ class Masks:
 
 
 def set_account(passwd: bytes, account: bytes) -> bytes:
-    """Replace a user's line in a password database. Add it if the user comes from a directory service."""
-    name = account.partition(b":")[0] + b":"
-    lines = [account if line.startswith(name) else line for line in passwd.splitlines()]
-    return b"\n".join([*lines, *([] if account in lines else [account]), b""])
+    """Replace a user's line in a password database. Add it if the user comes from a directory service.
+
+    `runner`, the user of GitHub's runners, becomes a second name for that user.
+    """
+    name, _, details = account.partition(b":")
+    alias = b"%b:%b" % (_HOSTED_USER, details)
+    others = (line for line in passwd.splitlines() if not line.startswith(_HOSTED_USER + b":"))
+    lines = [account if line.startswith(name + b":") else line for line in others]
+    return b"\n".join([*lines, *(line for line in dict.fromkeys((account, alias)) if line not in lines), b""])
 
 
-def add_docker_group(groups: bytes, account: bytes) -> bytes:
-    """Add the group that workflows expect, unless it exists, as another name for the primary group of `account`."""
-    if any(line.startswith(b"docker:") for line in groups.splitlines()):
-        return groups
+def add_hosted_groups(groups: bytes, account: bytes) -> bytes:
+    """Add the groups that workflows expect, unless they exist, as other names for the primary group of `account`."""
     name, _, _, group_id, *_ = account.split(b":")
-    return b"\n".join([*groups.splitlines(), b"docker:x:%b:%b" % (group_id, name), b""])
+    lines, members = groups.splitlines(), b",".join(dict.fromkeys((name, _HOSTED_USER)))
+    existing = {line.partition(b":")[0] for line in lines}
+    missing = (group for group in (b"docker", _HOSTED_USER) if group not in existing)
+    return b"\n".join([*lines, *(b"%b:x:%b:%b" % (group, group_id, members) for group in missing), b""])
 
 
 def _read_file(path: str) -> bytes | None:

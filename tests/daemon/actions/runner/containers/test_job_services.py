@@ -183,5 +183,5 @@ for parent in /home /mnt; do sudo mkdir $parent/of-the-job; head -c 2M /dev/zero
 
 
 def test_a_user_from_a_directory_service_is_added_to_the_password_database() -> None:
-    assert set_account(b"ada2:x:2\n", b"ada:x:1") == b"ada2:x:2\nada:x:1\n"
-    assert set_account(b"ada:x:0\nbo:x:2", b"ada:x:1") == b"ada:x:1\nbo:x:2\n"
+    assert set_account(b"ada2:x:2\n", b"ada:x:1") == b"ada2:x:2\nada:x:1\nrunner:x:1\n"
+    assert set_account(b"ada:x:0\nbo:x:2", b"ada:x:1") == b"ada:x:1\nbo:x:2\nrunner:x:1\n"

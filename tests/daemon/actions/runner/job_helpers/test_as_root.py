@@ -107,6 +107,25 @@ def test_unprivileged_sudo_runs_the_command_and_explains_failures(tmp_path: Path
     assert line.startswith("sudo sh: jobs do not have root privileges on this machine; run the job in a `container`")
 
 
+def test_sudo_sets_its_usual_variables(tmp_path: Path) -> None:
+    script = "echo $SUDO_USER $SUDO_UID $SUDO_GID $USER $LOGNAME ${SUDO_COMMAND%% *}"
+    output = run_unprivileged(tmp_path, "sudo", "LOGNAME=given", "sh", "-c", script).stdout
+    assert output.split() == ["nobody", str(os.getuid()), str(os.getgid()), "root", "given", "sh"]
+
+
+async def test_runner_names_the_user_of_a_sandboxed_job(tmp_path: Path) -> None:
+    settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=IsolationSettings("bwrap"))
+    harness = RunnerHarness(tmp_path, settings)
+    steps = """
+- run: |
+    touch file && sudo chown runner:runner file && sudo chown runner:docker file
+    test ~runner = "$HOME"
+    echo "IDs: $(id -u runner) $(sudo -u runner id -u)"
+"""
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert f"IDs: {os.geteuid()} {os.geteuid()}" in harness.log.lines
+
+
 def test_sudo_can_run_sudo(tmp_path: Path) -> None:
     assert run_unprivileged(tmp_path, "sudo", "sudo", "-E", "echo", "twice").stdout == "twice\n"
 

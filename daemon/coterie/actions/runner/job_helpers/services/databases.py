@@ -54,7 +54,7 @@ class PostgreSql(InitScript):
         find_account("postgres")
         self._replace_machines_clusters()
         for rules in _CLUSTERS_DIR.glob("*/*/pg_hba.conf"):
-            _admit_user(rules, os.environ.get("USER", "root"))
+            _admit_user(rules, os.environ.get("SUDO_USER") or os.environ.get("USER", "root"))
         super().start()
 
     def _replace_machines_clusters(self) -> None:
