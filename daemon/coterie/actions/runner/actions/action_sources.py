@@ -223,8 +223,8 @@ class ActionSources:
                 raise ActionNotFound(f"Unable to resolve action `{action}` in {mirror}: {error}") from None
         if not self.url or self.cache is None:
             raise ActionNotFound(
-                f"Unable to resolve action `{action}`: it is not built in, this peer has no mirror of it, and "
-                f"fetching actions is disabled. {self._format_hint(action)}"
+                f"Unable to resolve action `{action}`: it is not built in, this machine has no mirror of it, and "
+                f"fetching is disabled{'' if self.url else ' by an empty `action_url`'}. {self._format_hint(action)}"
             )
         cache_dir = self.cache / _get_owner_dir(action).lower() / action.name.lower()
         is_local = action.owner.lower() == self.local_owner

@@ -45,7 +45,7 @@ async def _download_node(step: StepContext, major: int, older: Mapping[str, str]
     except ActionFailed as error:
         step.write(str(error))
     if not older:
-        raise JobStepFailed("cannot run a JavaScript action: node is not installed on this peer; install Node.js")
+        raise JobStepFailed("cannot run a JavaScript action: node is not installed on this machine; install Node.js")
     node, version = next(iter(older.items()))
     step.output.warning(f"This action targets Node.js {major} but is running on {version or 'an unknown version'}.")
     return node

@@ -145,7 +145,7 @@ async def test_reports_missing_node(tmp_path: Path) -> None:
     (tmp_path / "bin/python3").symlink_to(sys.executable)
     harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{tmp_path}/bin"}, grace=SHORT_GRACE))
     result = await harness.run_with_files(GREET, "- uses: ./greet")
-    assert "node is not installed on this peer; install Node.js" in result.reason
+    assert "node is not installed on this machine; install Node.js" in result.reason
 
 
 def install_node(directory: Path, version: str) -> str:
