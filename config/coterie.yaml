@@ -86,7 +86,8 @@ dns_server: null
 labels: []
 # Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those
 # runners would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts
-# ubuntu-24.04-arm. ubuntu-latest includes ubuntu-slim and ubuntu-26.04.
+# ubuntu-24.04-arm. ubuntu-latest includes ubuntu-slim and ubuntu-26.04. A machine that is not x64 leaves the x64
+# labels to the x64 machines, if any offers them, unless you change this list or repeat a label in `labels`.
 stands_in_for:
   - ubuntu-latest
   - ubuntu-24.04

@@ -80,6 +80,7 @@ class MachineProfile:
     def list_labels(self, settings: Settings) -> frozenset[str]:
         """Return all labels in lowercase. Raise UserError if they are too long for an announcement."""
         labels = (*settings.list_offered_labels(), *self.membership.offered_labels, *self.detected_labels)
+        labels = (*labels, *settings.list_explicit_markers())
         if len("".join(labels).encode()) > LABELS_BYTES_MAX:
             raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
         offered = frozenset(label.lower() for label in labels)

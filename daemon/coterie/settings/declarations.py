@@ -161,7 +161,8 @@ class CoreSettings(SettingsModel, defer_build=True):
     stands_in_for: Annotated[Labels, Live.OFFER] = ("ubuntu-latest", "ubuntu-24.04", "ubuntu-22.04")
     """Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those
     runners would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts
-    ubuntu-24.04-arm. ubuntu-latest includes ubuntu-slim and ubuntu-26.04."""
+    ubuntu-24.04-arm. ubuntu-latest includes ubuntu-slim and ubuntu-26.04. A machine that is not x64 leaves the x64
+    labels to the x64 machines, if any offers them, unless you change this list or repeat a label in `labels`."""
     slots: Annotated[Integer, Live.OFFER, LOCAL_RUNS] = Field(default_factory=_get_default_slots, ge=0, le=SLOTS_MAX)
     """Maximum number of concurrent tasks (usually one job each) on this machine. 0: run no tasks. null: the number of
     CPUs."""

@@ -35,6 +35,7 @@ from coterie.system.locations import (
 )
 from coterie.system.machine import get_architecture, get_default_labels
 from coterie_protocols.errors import UserError
+from coterie_protocols.runner_labels import X64, mark_explicit
 from coterie_protocols.workflow.syntax.tags import TAGS, strip_routing_tags
 
 QUOTED_CHARS_MAX: Final = 100
@@ -89,6 +90,12 @@ class Settings(BaseSettings, CoreSettings):
         arm_labels = (f"{label}-arm" for label in hosted if re.fullmatch(r"ubuntu-[\d.]+", label))
         stands_in_for = (*(arm_labels if get_architecture() == "arm64" else ()), *hosted)
         return deduplicate((*get_default_labels(), *stands_in_for, *self.labels, *tags))
+
+    def list_explicit_markers(self) -> list[str]:
+        """Return the labels that announce which x64 labels the owner has set on a machine of another architecture."""
+        is_default = self.stands_in_for == CoreSettings.model_fields["stands_in_for"].default
+        explicit = (*self.labels, *(() if is_default else self.stands_in_for))
+        return [] if get_architecture() == X64 else mark_explicit(explicit)
 
     @classmethod
     def settings_customise_sources(

@@ -2,7 +2,10 @@
 
 import os
 import platform
+from collections.abc import Iterable
 from typing import Final
+
+from coterie_protocols.runner_labels import X64, is_x64_label
 
 _ARCHITECTURES: Final = {"x86_64": "x64", "amd64": "x64", "aarch64": "arm64", "armv7l": "arm", "i686": "x86"}
 _LABEL_ARCHITECTURES: Final = {
@@ -29,6 +32,17 @@ def parse_label_architecture(label: str) -> str:
 def get_default_labels() -> tuple[str, ...]:
     """Return the labels for this machine's operating system and architecture, and `self-hosted`."""
     return "self-hosted", platform.system().lower(), get_architecture()
+
+
+def explain_architecture(labels: Iterable[str]) -> str:
+    """Return a notice for a job whose labels name an x64 runner, if this machine has another architecture."""
+    label = next(filter(is_x64_label, labels), "")
+    if not label or (architecture := get_architecture()) == X64:
+        return ""
+    return (
+        f"##[notice]{label} is an x64 runner, but this job runs on {architecture}: no x64 machine offers that label, "
+        "or this machine was chosen explicitly."
+    )
 
 
 def count_cpus() -> int:

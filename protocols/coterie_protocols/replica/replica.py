@@ -123,6 +123,7 @@ from coterie_protocols.sync.message_encoding import (
     encode_message,
 )
 from coterie_protocols.sync.messages import (
+    RUNNER_LABELS_VERSION,
     hash_connected_members,
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange
@@ -478,6 +479,9 @@ class Replica:
                 reaction.ops.append(rules)
             self._name_publisher.publish_when_due(reaction, has_duplicate=self.scheduler.candidates.has_duplicate)
             reaction.ops += self._versions.build_missing_note()
+            if self.settings.version >= RUNNER_LABELS_VERSION:
+                offer = self.scheduler.settings
+                reaction.ops += self.scheduler.candidates.x64_labels.build_missing_note(offer.labels, offer.slots)
             reaction.ops += self._idle_runs.build_cancels(reaction.now)
             self._event_log.write(reaction.ops, reaction)
             if self.clock.partial_snapshot is None and self._pruner.apply_checkpoints(reaction):

@@ -23,6 +23,8 @@ NAMES_TOPIC: Final = "names"
 """The topic under which each member publishes its name, keyed by its own peer id."""
 VERSIONS_TOPIC: Final = "versions"
 """The topic under which each member publishes its protocol version after an upgrade, keyed by its own peer id."""
+X64_LABELS_TOPIC: Final = "x64 labels"
+"""The topic under which each member lists the labels of x64 runners that it offers, keyed by its own peer id."""
 SHARED_TOPIC_PREFIX: Final = "shared/"
 """The topics of shared secrets, variables and environment rules, which only admins may write."""
 OIDC_TOPIC: Final = f"{SHARED_TOPIC_PREFIX}oidc"
@@ -159,7 +161,7 @@ def is_note_authorized(header: Header, topic: str, key: str, text: str, authorit
     if topic in (NAMES_TOPIC, VERSIONS_TOPIC):
         return key == header.author and not authority.is_after_removal(header)
     is_own_key = key.rpartition("/")[2] == header.author
-    if topic == PAUSES_TOPIC:
+    if topic in (PAUSES_TOPIC, X64_LABELS_TOPIC):
         return is_own_key and authority.had_role(header, "work")
     if topic.startswith(SIGN_OUTS_TOPIC_PREFIX):  # no other member can undo a sign-out
         return key == header.author and any(authority.had_role(header, role) for role in ("admin", "vouch"))

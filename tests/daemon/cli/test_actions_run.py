@@ -79,6 +79,8 @@ def project(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pyt
         ("ubuntu-22.04-8core-arm64", False, True),
         ("ubuntu-24.04-x64-4-core", True, False),
         ("windows-11-arm", False, False),
+        ("depot-ubuntu-latest", True, True),
+        ("blacksmith-4vcpu-ubuntu-2404-arm", False, True),
     ],
 )
 def test_label_with_an_architecture_requires_that_cpu(

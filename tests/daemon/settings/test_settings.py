@@ -120,6 +120,15 @@ def test_arm_machine_offers_github_arm_labels(monkeypatch: pytest.MonkeyPatch) -
     assert {"arm64", "ubuntu-latest", "ubuntu-24.04", "ubuntu-24.04-arm", "ubuntu-22.04-arm"} <= set(offered)
 
 
+def test_only_x64_labels_that_the_owner_has_set_are_explicit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("platform.machine", lambda: "aarch64")
+    assert Settings(stands_in_for=Settings().stands_in_for).list_explicit_markers() == []
+    assert Settings(labels=("gpu", "Ubuntu-Latest")).list_explicit_markers() == ["explicit:ubuntu-latest"]
+    assert Settings(stands_in_for=("ubuntu-22.04",)).list_explicit_markers() == ["explicit:ubuntu-22.04"]
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    assert Settings(labels=("ubuntu-latest",)).list_explicit_markers() == []
+
+
 def test_all_errors_are_reported_with_their_locations(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = _write_config(
         tmp_path, "leese_s: 3\nslots: many\nlisten:\n  - /ip4/127.0.0.1/tcp/0\n  - nonsense\nwhatever: 1\n"

@@ -33,6 +33,7 @@ from coterie.system.locations import (
 from coterie.system.machine import count_cpus, get_architecture, get_default_labels, parse_label_architecture
 from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL
 from coterie_protocols.resources import Resources, parse_resource_label
+from coterie_protocols.runner_labels import resolve_provider_label
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.planning.run_options import is_other_platform
 
@@ -173,6 +174,7 @@ class LocalLabels:
             return "set with -P" if self.as_act else "--label"
         if request := parse_resource_label(label):
             return "this machine" if request.fits_in(self._capacity) else ""
+        label = resolve_provider_label(label)
         if not self._hosted_prefix or not label.startswith(self._hosted_prefix):
             return ""
         is_same_architecture = parse_label_architecture(label) in ("", get_architecture())

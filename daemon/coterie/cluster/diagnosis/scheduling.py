@@ -12,6 +12,7 @@ from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
+from coterie_protocols.runner_labels import has_other_architecture, is_x64_label
 from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.authority.trust import get_declared_origin
 from coterie_protocols.scheduling.claims.workers import Tags, get_worker_tags, is_for_workers
@@ -144,7 +145,15 @@ def _check_workers(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> Iterato
 def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: ReplicaQueries, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
     capacity = replica.capacity
-    missing_labels = [label for label in spec.requested_labels if not capacity.offers(peer, [label])]
+    if ceded := capacity.list_ceded_labels(peer, spec.labels):
+        if has_other_architecture(capacity.get_labels(peer)) and is_x64_label(ceded[0]):
+            return f"is not an x64 machine, and leaves {ceded[0]} to others unless its `labels` setting lists it"
+        return f"leaves {ceded[0]} to the machines whose `labels` setting lists it"
+    missing_labels = [
+        label
+        for label in spec.requested_labels
+        if not capacity.offers(peer, [label]) and not capacity.list_ceded_labels(peer, [label])
+    ]
     if missing_labels:
         has_status = peer == replica.me or replica.members.get_status(peer).version is not None
         reason = f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"

@@ -23,6 +23,7 @@ from coterie.settings.settings import Settings
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.resources import Resources, parse_resource_label
+from coterie_protocols.runner_labels import resolve_provider_label
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -123,8 +124,9 @@ def _find_unoffered(members: Sequence[MemberDocument], job: PlannedJob) -> list[
 
 def _offers(member: MemberDocument, label: str) -> bool:
     capacity, request = member.get("capacity"), parse_resource_label(label)
-    if label in member["labels"] or not capacity or not request:
-        return label in member["labels"]
+    is_listed = label in member["labels"] or resolve_provider_label(label) in member["labels"]
+    if is_listed or not capacity or not request:
+        return is_listed
     millicpus = round(1000 * capacity["job_cpus"])
     return request.fits_in(Resources(millicpus, capacity["job_memory"], capacity["disk_free"], len(capacity["gpus"])))
 

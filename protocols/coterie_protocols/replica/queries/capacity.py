@@ -32,6 +32,10 @@ class CapacityQueries:
         """Return whether a member offers all the labels, ignoring case. Its peer ID counts as a label."""
         return self._scheduler.candidates.offers(peer, frozenset(label.lower() for label in labels))
 
+    def list_ceded_labels(self, peer: PeerId, labels: Iterable[str]) -> list[str]:
+        """Return the labels for which a member only substitutes, and that it leaves to other members."""
+        return self._scheduler.candidates.list_ceded_labels(peer, frozenset(label.lower() for label in labels))
+
     def get_machine(self, peer: PeerId) -> MachineStatus | None:
         """Return the capacity and condition of a member, or None if it has not announced them."""
         return self._scheduler.candidates.get_machine(peer)

@@ -16,6 +16,12 @@ from coterie_protocols.resources import (
     parse_request,
     parse_resource_label,
 )
+from coterie_protocols.runner_labels import (
+    EXPLICIT_PREFIX,
+    has_other_architecture,
+    is_x64_label,
+    resolve_provider_label,
+)
 from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.claims.assignment import compute_claim_order, rank
 from coterie_protocols.scheduling.claims.open_tasks import OpenTask
@@ -28,11 +34,19 @@ from coterie_protocols.scheduling.claims.workers import (
     get_worker_tags,
     is_singleton_task,
 )
+from coterie_protocols.scheduling.claims.x64_labels import X64Labels
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
-from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, PACKED_TREES_VERSION, RUNNING, MemberUsage
+from coterie_protocols.sync.messages import (
+    DISK,
+    FINALITY_VERSION,
+    PACKED_TREES_VERSION,
+    RUNNER_LABELS_VERSION,
+    RUNNING,
+    MemberUsage,
+)
 
 
 @dataclass(slots=True)
@@ -45,6 +59,7 @@ class Candidates:
     presence: Presence
     policy: Policy = field(init=False)
     machine: MachineStatus | None = field(init=False)
+    x64_labels: X64Labels = field(init=False)
     workers: LocalWorkers = field(default_factory=LocalWorkers)
     draining: bool = False
     """Whether the user or an admin has asked this peer to claim no new tasks."""
@@ -58,6 +73,7 @@ class Candidates:
     def __post_init__(self) -> None:
         self.policy = self.settings.policy
         self.machine = self.settings.machine
+        self.x64_labels = X64Labels(self.me, self.state, self.presence)
 
     def compute_claim_delay(
         self, open_task: OpenTask, free: Mapping[PeerId, int], reserved: Mapping[PeerId, Resources]
@@ -115,7 +131,7 @@ class Candidates:
             if tags is not None:
                 return self.has_worker(peer, tags)
             runs_jobs = announcement.slots > 0 or announcement.draining or bool(self.get_pause_reason(peer))
-            return runs_jobs and self.offers(peer, labels)
+            return runs_jobs and self.matches(peer, labels)  # it may not know yet that it must leave the job to others
 
         return {peer for peer in authority.members.keys() - lost if self.presence.is_alive(peer) and is_rival(peer)}
 
@@ -235,9 +251,41 @@ class Candidates:
         return frozenset(label.lower() for label in labels)
 
     def offers(self, peer: PeerId, labels: frozenset[str]) -> bool:
-        """Return whether a peer offers all of these lowercase labels.
+        """Return whether a peer matches all of these lowercase labels, and leaves none of them to other members."""
+        return self.matches(peer, labels) and not self.list_ceded_labels(peer, labels)
 
-        Its peer id counts as a label, so that a job can target one machine. It also offers the resource labels that its
+    def list_ceded_labels(self, peer: PeerId, labels: frozenset[str]) -> list[str]:
+        """Return the labels for which a peer only substitutes, and that another member offers itself.
+
+        A job that also names the peer or its architecture has chosen it.
+        """
+        hosted = [label for label in labels if is_x64_label(label) or resolve_provider_label(label) != label]
+        if not hosted or not self._knows_runner_labels(peer) or peer.lower() in labels:
+            return []
+        own = self.get_labels(peer)
+        is_foreign = has_other_architecture(own) and not labels & own & {"arm64", "arm", "x86"}
+
+        def is_ceded(label: str) -> bool:
+            if (implied := resolve_provider_label(label)) != label:
+                if label in own:
+                    return False
+                workers = (other for other in self.state.members if self.state.authority.has_role(other, "work"))
+                if any(label in self.get_labels(other) for other in workers):
+                    return True
+            if not is_foreign or not is_x64_label(implied) or EXPLICIT_PREFIX + implied in own:
+                return False
+            return self.x64_labels.is_offered(implied, self.settings.labels, self.settings.slots)
+
+        return sorted(label for label in hosted if {label, resolve_provider_label(label)} & own and is_ceded(label))
+
+    def _knows_runner_labels(self, peer: PeerId) -> bool:
+        announcement = None if peer == self.me else self.presence.get_status(peer).announcement
+        return announcement is None or announcement.version >= RUNNER_LABELS_VERSION
+
+    def matches(self, peer: PeerId, labels: frozenset[str]) -> bool:
+        """Return whether a peer has all of these lowercase labels, or the GitHub labels that they imply.
+
+        Its peer id counts as a label, so that a job can target one machine. It also has the resource labels that its
         capacity covers.
         """
         if not IMPLICIT_LABELS.isdisjoint(labels) and peer != self.me:
@@ -245,7 +293,10 @@ class Candidates:
             version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
             if announcement is not None and announcement.version < version_min:
                 return False
-        unlisted = labels - {peer.lower(), *IMPLICIT_LABELS} - self.get_labels(peer)
+        own = self.get_labels(peer)
+        unlisted = labels - {peer.lower(), *IMPLICIT_LABELS} - own
+        if unlisted and self._knows_runner_labels(peer):
+            unlisted = frozenset(map(resolve_provider_label, unlisted)) - own
         if not unlisted:
             return True
         machine = self.get_machine(peer)

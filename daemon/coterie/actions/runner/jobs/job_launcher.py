@@ -41,6 +41,7 @@ from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.isolation.token_files import find_token_files
 from coterie.actions.sandbox.workspace import link_repository_name
 from coterie.system.disk import compute_default_job_disk
+from coterie.system.machine import explain_architecture
 from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
@@ -111,6 +112,8 @@ class JobLauncher:
         isolation = await complete_isolation(isolation, settings, online)
         is_strict = isolation.confinement.is_strict
         log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
+        if notice := explain_architecture(request.job.labels):
+            log.handle_line(notice)
         if authority.origin and not is_strict and request.config.task.owners:
             log.handle_line("This machine allows untrusted code outside the strict sandbox (`untrusted_isolation`).")
         if isolation.problem:

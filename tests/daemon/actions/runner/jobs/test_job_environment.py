@@ -266,3 +266,13 @@ async def test_a_cancelled_job_stops_waiting_for_the_overlay(
     finally:
         finish.set()
     assert (result.status, result.reason) == ("cancelled", format_timeout(0.001) if times_out else "by the test")
+
+
+@pytest.mark.parametrize(("machine", "count"), [("x86_64", 0), ("aarch64", 1)])
+async def test_the_log_says_when_an_x64_label_runs_on_another_architecture(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: str, count: int
+) -> None:
+    monkeypatch.setattr("platform.machine", lambda: machine)
+    harness = RunnerHarness(tmp_path)
+    await harness.run(harness.make_task("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}"))
+    assert harness.log.text.count("ubuntu-latest is an x64 runner, but this job runs on arm64") == count
