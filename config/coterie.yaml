@@ -138,8 +138,9 @@ policy: {}
 
 # Scheduling. Use the same values on every machine in a coterie.
 
-# Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it. A
-# shorter lease detects a failed machine sooner, but also reassigns more tasks from machines that were only slow.
+# Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it.
+# Another machine takes over after 1.25 leases. A shorter lease detects a failed machine sooner, but also reassigns
+# more tasks from machines that were only slow.
 lease_s: 12.0
 # Seconds between heartbeats. With more than 64 machines online, the interval grows in proportion to their
 # number.

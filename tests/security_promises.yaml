@@ -578,7 +578,7 @@
 - subject: People
   promises:
     - promise: >-
-        An action counts as a [person's](../guides/deploy.md) only if the machine that recorded it could vouch at that
+        An action counts as a [person's](../guides/sign-in.md) only if the machine that recorded it could vouch at that
         position in its log.
       tests:
         - test_a_members_word_counts_only_while_it_may_vouch
@@ -909,7 +909,7 @@
         - test_permissions_are_bounded_by_the_plan_and_the_provenance
     - promise: >-
         The token cannot introduce workflow files that no person has pushed, change those of the default branch, change
-        settings or protected branches, or imitate the status of a job.
+        settings or protected branches, or imitate a `coterie:` status.
       tests:
         - test_a_forbidden_push_changes_nothing
         - test_no_permission_reaches_settings_workflows_or_other_repositories
@@ -937,7 +937,8 @@
       tests:
         - test_a_job_cannot_hide_a_scheduled_merge
     - promise: >-
-        The token cannot change protected tags, or Coterie's own comments.
+        The token cannot change Coterie's own comments, or protected tags whose
+        [rules the relay can read](../differences/forge.md).
       tests:
         - test_tag_rulesets_apply_even_if_the_credential_may_bypass_them
         - test_a_job_uses_gitea_through_the_member_with_the_credential

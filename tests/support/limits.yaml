@@ -110,6 +110,8 @@ Scheduling and failover:
     Time after which a machine that sends heartbeats but acknowledges no claim is declared offline
   coterie_protocols.scheduling.tasks.task_results:KILLED_MEMBERS_MAX:
     Daemons that are killed while they run a job, after which the job fails
+  coterie_protocols.scheduling.tasks.task:ATTEMPTS_LOST_MAX:
+    Attempts without a result, after which a job or worker task fails
   coterie_protocols.scheduling.finality.confirmations:CONFIRMATION_WAIT_S:
     Wait of an ordinary job for the voters to confirm its run, if no quorum is reachable
   coterie_protocols.scheduling.finality.confirmations:EXTENSIONS_MAX:
@@ -172,6 +174,8 @@ Disk and history:
   coterie_protocols.clock.ops:RETAINED_RUNS_MAX:
     Old runs that are unfinished or pinned. Above this, the history is not pruned.
   coterie_protocols.replica.history.pruning:OFFLINE_MS_MAX: Time for which pruning waits for an offline machine
+  coterie.node.peer.peer:PeerSettings.known_days:
+    Time for which a machine keeps a run that an admin has pruned, from when it received it, unless `keep.days` is less
 
 Polling and events:
   coterie.forge.sync.added_poller:PUBLIC_HOST_INTERVAL_S:

@@ -204,8 +204,9 @@ class CoreSettings(SettingsModel, defer_build=True):
     # Scheduling. Use the same values on every machine in a coterie.
 
     lease_s: Seconds = Field(default=12.0, ge=1.0, le=3600.0)
-    """Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it. A
-    shorter lease detects a failed machine sooner, but also reassigns more tasks from machines that were only slow."""
+    """Lease duration in seconds: how long a machine's claim on a task remains valid without a heartbeat from it.
+    Another machine takes over after 1.25 leases. A shorter lease detects a failed machine sooner, but also reassigns
+    more tasks from machines that were only slow."""
     presence_interval_s: Seconds = Field(default=10.0, ge=0.2, le=600.0)
     """Seconds between heartbeats. With more than 64 machines online, the interval grows in proportion to their
     number."""
