@@ -1,10 +1,12 @@
 """Describes this machine's `runs-on` labels and resources."""
 
+import math
 import os
 import platform
 from collections.abc import Iterable
 from typing import Final
 
+from coterie.system.quota import read_cpu_quota, read_memory_quota
 from coterie_protocols.runner_labels import X64, is_x64_label
 
 _ARCHITECTURES: Final = {"x86_64": "x64", "amd64": "x64", "aarch64": "arm64", "armv7l": "arm", "i686": "x86"}
@@ -46,13 +48,15 @@ def explain_architecture(labels: Iterable[str]) -> str:
 
 
 def count_cpus() -> int:
-    """Return the number of CPUs that this process may use."""
-    return len(os.sched_getaffinity(0))
+    """Return the number of CPUs that this process may use. A container's quota is rounded up."""
+    count = len(os.sched_getaffinity(0))
+    return min(count, math.ceil(read_cpu_quota() or count))
 
 
 def get_memory_bytes() -> int:
-    """Return the size of this machine's physical memory."""
-    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    """Return the size of this machine's physical memory, or a container's limit if that is lower."""
+    size = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return min(size, read_memory_quota() or size)
 
 
 def get_machine_resources() -> dict[str, float]:

@@ -35,6 +35,7 @@ from coterie.app.local.resume import ReusableOutcomes
 from coterie.app.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.app.local.store.run_file import SavedRun
 from coterie.system.disk import translate_disk_errors
+from coterie.system.machine import count_cpus
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.names import Cid, RunId, Status
 from coterie_protocols.workflow.model import PlannedJob, Position, Step
@@ -75,7 +76,7 @@ def execute_local_run(
     The first Ctrl-C cancels the run, and the second kills it. `on_warning` is called for each file excluded from the
     source tree. Raise DiskFailed on a disk error, and KeyboardInterrupt if the run was killed.
     """
-    settings = _build_settings(prepared, run, jobs_max or os.cpu_count() or 1)
+    settings = _build_settings(prepared, run, jobs_max or count_cpus())
     labels = LocalLabels(run.request.labels, settings.containers, run.request.as_act)
     probe_cache = ProbeCache(prepared.state_dir / "isolation-trial")
     with lock_work_dir(prepared.state_dir / "local-work") as work:

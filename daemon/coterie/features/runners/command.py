@@ -1,6 +1,5 @@
 """`coterie github runners`."""
 
-import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -10,6 +9,7 @@ import click
 
 from coterie.cli.options import daemon_options, get_client, single_option
 from coterie.cli.render.output import print_json, print_message
+from coterie.system.machine import count_cpus
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def runners(
     from coterie.features.runners.runner_host import RunnerCallbacks, host_runners
     from coterie.features.runners.scopes import RunnerConfig
 
-    slots = runners_max or os.cpu_count() or 1
+    slots = runners_max or count_cpus()
     runner_spec = RunnerConfig(owner, label, slots, shares_slots=not no_p2p, allows_public=allow_public)
     count_other_jobs = partial(count_daemon_jobs, get_client(socket))
     program = runner_dir and runner_dir.resolve()

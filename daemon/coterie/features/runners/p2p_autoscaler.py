@@ -1,6 +1,5 @@
 """`GitHubRunnerAutoscaler`: runners for GitHub's job queue, combined with the discovery of tagged workflows."""
 
-import os
 import threading
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from coterie.features.runners.runner_host import RunnerCallbacks, cancel_when_se
 from coterie.features.runners.scopes import RunnerConfig
 from coterie.p2p.discovery import P2PWorkflowDiscoveryService
 from coterie.p2p.scheduler import P2PWorkflowScheduler
+from coterie.system.machine import count_cpus
 from coterie_protocols.errors import UserError
 
 STOP_S_MAX: Final = 30.0
@@ -53,7 +53,7 @@ class GitHubRunnerAutoscaler:
             raise ValueError(f"poll_interval must be a positive number of seconds, not {poll_interval!r}")
         self.owner = owner
         self.poll_interval = poll_interval
-        self.max_runners = max_runners or os.cpu_count() or 1
+        self.max_runners = max_runners or count_cpus()
         self.enable_p2p = enable_p2p
         self.label = label
         self.runner_dir = Path(runner_dir).expanduser().resolve() if runner_dir else None
