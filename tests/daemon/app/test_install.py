@@ -1,5 +1,6 @@
 """Tests service installation against a fake systemd. `make service-test` uses a real one."""
 
+import os
 import subprocess
 from dataclasses import replace
 from importlib.metadata import distribution
@@ -238,3 +239,16 @@ def test_allocates_unused_subordinate_ids(tmp_path: Path, monkeypatch: pytest.Mo
     assert commands == [["usermod", *("--add-subuids", "231072-296607", "--add-subgids", "231072-296607"), ACCOUNT]]
     (tmp_path / "subuid").write_text(f"{ACCOUNT}:100000:65536\n", encoding="utf-8")
     assert not place_module.allocate_subordinate_ids()
+
+
+def test_a_copy_of_the_archive_has_no_extended_attributes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """SELinux stores its labels in them."""
+    (command := tmp_path / "archive/bin/coterie").parent.mkdir(parents=True)
+    command.touch(0o700)
+    for path in (command, *command.parents[:2]):
+        os.setxattr(path, "user.label", b"user_home_t")
+    monkeypatch.setattr(program, "_find_bundle_dir", lambda: tmp_path / "archive")
+    assert program.copy_program(tmp_path / "copy")
+    copy = tmp_path / "copy/bin/coterie"
+    assert not any("user.label" in os.listxattr(path) for path in (copy, *copy.parents[:2]))
+    assert (copy.stat().st_mode & 0o777, copy.stat().st_mtime_ns) == (0o755, command.stat().st_mtime_ns)

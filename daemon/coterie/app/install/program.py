@@ -72,7 +72,7 @@ def copy_program(install_dir: Path = INSTALL_DIR) -> bool:
         )
         (new_dir / "bin" / "coterie").chmod(0o755)
     else:
-        shutil.copytree(bundle_dir, new_dir)
+        _copy_tree(bundle_dir, new_dir)
     (new_dir / MARKER_FILE).write_text(fingerprint, encoding="utf-8")
     if install_dir.exists():
         install_dir.rename(old_dir)
@@ -90,12 +90,28 @@ def _find_bundle_dir() -> Path | None:
     return python.parent if python.name == "python" and (python.parent / "bin" / "coterie").exists() else None
 
 
+def _copy_tree(source: Path, target: Path) -> None:
+    target.mkdir()
+    for path in source.iterdir():
+        (_copy_tree if path.is_dir() else _copy_file)(path, target / path.name)
+
+
+def _copy_file(source: Path, target: Path) -> None:
+    """Copy a file as world-readable, and without its extended attributes.
+
+    Those include the SELinux label of a home directory, with which systemd could not execute the file.
+    """
+    shutil.copyfile(source, target)
+    status = source.stat()
+    os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))  # bytecode is valid only for this time
+    target.chmod(0o755 if os.access(source, os.X_OK) else 0o644)
+
+
 def _copy_packages(packages: Path, files: Mapping[Path, Path]) -> None:
     """Copy files as world-readable and byte-compile them, because the service cannot write there later."""
     for target, path in files.items():
         (packages / target).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy2(path, packages / target)
-        (packages / target).chmod(0o755 if os.access(path, os.X_OK) else 0o644)
+        _copy_file(path, packages / target)
     subprocess.run([sys.executable, "-m", "compileall", "-q", packages], check=False)
 
 
