@@ -149,3 +149,9 @@ def test_service_uses_its_account_and_requires_membership() -> None:
     settings = dict(_read_options("coterie.service"))
     assert settings["User"] == ACCOUNT
     assert settings["ConditionPathExists"] == f"%S/{settings['StateDirectory']}/{MEMBERSHIP_FILE}"
+
+
+def test_user_unit_lets_setuid_programs_map_subordinate_ids() -> None:
+    """In a user service, these options imply NoNewPrivileges. See systemd.exec(5)."""
+    prefixes = ("NoNewPrivileges", "Restrict", "SystemCall", "Protect", "Private", "Lock", "MemoryDeny")
+    assert [key for key, _ in _read_options("user/coterie.service") if key.startswith(prefixes)] == []
