@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.runner.built_in.helper_process import run_helper
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie.node.peer.artifact_store import BlobArtifactStore
 from coterie_protocols.clock.ops import Artifact
@@ -257,19 +258,19 @@ async def test_download_fails_if_the_blob_is_missing(harness: RunnerHarness) -> 
     assert "Unable to download the artifact 'doc'" in result.reason
 
 
-async def test_daemon_does_not_follow_a_symlink_swapped_in_by_the_job(harness: RunnerHarness, tmp_path: Path) -> None:
-    """The job replaces the file that is passed to the daemon with a symlink while it is being written."""
+async def test_daemon_does_not_follow_a_symlink_swapped_in_by_the_job(harness, tmp_path, monkeypatch) -> None:
+    """A background process of the job can replace the archive after it is written, and before the daemon reads it."""
     secret = tmp_path / "secret"
     secret.write_text("the daemon's key")
-    steps = f"""
-- run: |
-    echo x >x
-    files=$(dirname $GITHUB_OUTPUT)
-    (while :; do for f in $files/artifact-*; do [ -e "$f" ] && ln -sfn {secret} $f; done; done) &
-- uses: actions/upload-artifact@v4
-  with: {{path: x}}
-"""
-    result = await harness.run_steps(steps)
+
+    async def pack_and_swap(*arguments, out, **options):
+        response = await run_helper(*arguments, out=out, **options)
+        Path(out).unlink()
+        Path(out).symlink_to(secret)
+        return response
+
+    monkeypatch.setattr("coterie.actions.runner.built_in.upload_artifact.run_helper", pack_and_swap)
+    result = await harness.run_steps("- run: echo x >x\n- {uses: actions/upload-artifact@v4, with: {path: x}}\n")
     contents = [harness.blobs.get_path(artifact.blob).read_bytes() for artifact in harness.store.list_artifacts()]
     assert contents == []
     assert "Failed to upload the artifact: cannot read " in result.reason
