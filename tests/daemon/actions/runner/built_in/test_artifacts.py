@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import trio
 
 from coterie.actions.runner.built_in.helper_process import run_helper
 from coterie.formats.artifact_file import compute_artifact_id
@@ -265,8 +266,8 @@ async def test_daemon_does_not_follow_a_symlink_swapped_in_by_the_job(harness, t
 
     async def pack_and_swap(*arguments, out, **options):
         response = await run_helper(*arguments, out=out, **options)
-        Path(out).unlink()
-        Path(out).symlink_to(secret)
+        await trio.Path(out).unlink()
+        await trio.Path(out).symlink_to(secret)
         return response
 
     monkeypatch.setattr("coterie.actions.runner.built_in.upload_artifact.run_helper", pack_and_swap)
