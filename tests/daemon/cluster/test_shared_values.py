@@ -22,7 +22,7 @@ from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequ
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_service import SharedValueService
-from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.secrets.shared_store import TAKEOVER_S, SharedStore
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.clock.ops import Note, RunId
@@ -44,6 +44,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted, seal
 from coterie_protocols.workflow.secrets.secret_usage import resolve_for_environment
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, VALUE_BYTES_MAX
+from coterie_protocols.workflow.secrets.shared_values import reseal_secret
 from protocols.builders import EventBuilder, key
 from support.peer_harness import RecordingStore
 from support.service_harness import ServiceHarness
@@ -198,6 +199,31 @@ async def test_secrets_are_reencrypted_when_membership_changes(team: Team, autoj
         await trio.sleep(5)
         (record,) = admin.store.records.read_all().values()
         assert admin.store.get_recipients(record) == {key(ADMIN).peer_id, key(WORKER).peer_id}
+
+
+async def test_a_member_leaves_reencryption_to_a_slow_one_that_precedes_it(
+    team: Team, autojump_clock: MockClock
+) -> None:
+    names = [f"S{number}" for number in range(9)]
+    async with team.start(ADMIN) as admin:
+        for name in names:
+            await admin.shared.set_value("secret", "", "", name, "value")
+    team.history.join(NEWCOMER, "work")
+    first, second = sorted((ADMIN, WORKER), key=lambda number: key(number).peer_id)
+    async with team.start(second) as member:
+        peer = member.harness.service.peer
+        await trio.sleep(5)  # until it may write
+        for record in member.store.records.read_all().values():  # what `first` would write, at its pace
+            for number in (first, NEWCOMER):
+                member.receive_announcement(number, ALLOW_ALL)
+            await trio.sleep(TAKEOVER_S * 3 / 4)
+            assert NEWCOMER not in member.list_recipients(record.name)
+            sealed = reseal_secret(
+                record.content, record.digest, key(first), member.store.list_readers(record), bytes(88)
+            )
+            await RecordNotes(peer.replica, RESEALED_TOPIC_PREFIX).write(
+                replace(record, content=sealed), peer.node.write_notes
+            )
 
 
 async def test_secrets_follow_the_policies_of_the_members(team: Team, autojump_clock: MockClock) -> None:

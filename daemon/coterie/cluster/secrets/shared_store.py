@@ -34,8 +34,8 @@ from coterie_protocols.workflow.secrets.shared_values import (
     select_records,
 )
 
-STAGGER_S: Final = 1.0
-"""Before it re-encrypts, a member waits this long for each online poller that precedes it, which avoids duplicates."""
+TAKEOVER_S: Final = 2.0
+"""A member re-encrypts only if nobody has for this long, times the number of online members that should go first."""
 CHECK_INTERVAL_S_MIN: Final = 0.5
 CHECK_INTERVAL_S_MAX: Final = 5.0
 """A change of policy does not always notify watchers."""
@@ -183,13 +183,20 @@ class SharedStore:
         return roles, self._get_policies(online_only=True), list(self._replica.coterie.repositories)
 
     async def _reseal_outdated(self, node: Node) -> None:
-        if not any(map(self._is_outdated, self.records.read_all().values())):
-            return
         me, is_poller = self._replica.me, self._replica.coterie.repositories.is_poller
-        await trio.sleep(STAGGER_S * sum(peer < me and is_poller(peer) for peer in self._replica.members.online))
+        preceding = {peer for peer in self._replica.members.online if peer < me and is_poller(peer)}
+        outdated = [record for record in self.records.read_all().values() if self._is_outdated(record)]
+        ranks = [len(preceding & self.get_recipients(item)) for item in outdated if self.decrypt(item) is not None]
+        if not ranks:
+            return
+        seen = self._copies.read_all()
+        await trio.sleep(TAKEOVER_S * min(ranks))
         for record in self.records.read_all().values():
             if self._is_outdated(record) and (sealed := self._reseal(record)):
+                if self._copies.read_all() != seen:
+                    return  # another member is at work, and the caller checks again
                 await self._copies.write(replace(record, content=sealed), node.write_notes)
+                seen |= {id_: copy for id_, copy in self._copies.read_all().items() if id_ == record.id}
                 log.info("re-encrypted a shared secret for its current readers", name=record.name)
 
     def _is_outdated(self, record: SharedRecord) -> bool:
