@@ -142,7 +142,9 @@ class JobTask:
                 return outcome
         gates = build_gates(submission, submission.approvers, split_calls=True)
         named = _mask_names(called, submission.plan.jobs)
-        tasks = mark_called_tasks(build_job_tasks(named, gates, submission.options), submission)
+        # Only the clock knows which environments of a call are protected.
+        deployments = {job.job for job in named} - {job.job for job in named if not job.environment}
+        tasks = mark_called_tasks(build_job_tasks(named, gates, submission.options, deployments), submission)
         return qualify_tasks(called.prefix, add_locks(_drop_held_groups(called, tasks), [*groups.values()][::-1]))
 
     def _close_call(self) -> JobOutcome:
