@@ -128,6 +128,8 @@ class MachineStatus:
     gpus: tuple[Gpu, ...] = ()
     load_percent: int = 0
     pause_reason: str = ""
+    has_battery: bool = False
+    is_often_absent: bool = False
 
     def is_much_busier_than(self, other: "MachineStatus") -> bool:
         """Return whether this machine is heavily loaded, and has at least twice the load of the other."""
@@ -141,6 +143,8 @@ def machine_to_value(machine: MachineStatus) -> "Value":
         "gpus": [{"model": gpu.model, "memory": gpu.memory} for gpu in machine.gpus],
         "load": machine.load_percent,
         "paused": machine.pause_reason,
+        **({"battery": True} if machine.has_battery else {}),
+        **({"absent": True} if machine.is_often_absent else {}),
     }
 
 
@@ -157,6 +161,8 @@ def parse_machine_untrusted(value: object) -> MachineStatus:
         gpus=fields.items("gpus", GPUS_MAX, _parse_gpu),
         load_percent=fields.integer("load", 0, AMOUNT_MAX),
         pause_reason=fields.text("paused", PAUSE_REASON_CHARS_MAX),
+        has_battery=fields.raw("battery") is True,
+        is_often_absent=fields.raw("absent") is True,
     )
 
 

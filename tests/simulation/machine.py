@@ -338,6 +338,16 @@ class Machine:
             with self._asking():
                 await self.peer.node.cancel(run, "no longer wanted")
 
+    def ask(self, request: Callable[[Peer], Awaitable[object]]) -> None:
+        """Make a request as an admin would, if the daemon is up."""
+        if self._nursery is not None:
+            self._nursery.start_soon(self._ask, request)
+
+    async def _ask(self, request: Callable[[Peer], Awaitable[object]]) -> None:
+        if self.peer is not None:
+            with self._asking():
+                await request(self.peer)
+
     @contextmanager
     def _asking(self) -> Generator[None]:
         self.asking += 1

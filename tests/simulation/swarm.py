@@ -14,7 +14,7 @@ import trio.testing
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis, issue_certificate
-from coterie_protocols.clock.ops import Role, RunId, Submit
+from coterie_protocols.clock.ops import SERVER_LABEL, Role, RunId, Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.settings import ReplicaSettings
@@ -63,6 +63,7 @@ class Member:
     known_s: float = 7 * 86_400.0
     version: int = VERSION
     machine: MachineStatus | None = None
+    is_invited_server: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +105,7 @@ class NewCoterie:
             coterie=coterie,
             invite=invite.peer_id,
             roles=member.roles,
-            labels=(),
+            labels=(SERVER_LABEL,) * member.is_invited_server,
             expires_ms=EXPIRES_MS,
             uses=1,
         )

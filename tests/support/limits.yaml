@@ -116,6 +116,10 @@ Scheduling and failover:
     Wait of an ordinary job for the voters to confirm its run, if no quorum is reachable
   coterie_protocols.scheduling.finality.confirmations:EXTENSIONS_MAX:
     Further waits of that length, if a quorum is reachable but does not decide
+  coterie_protocols.replica.finality.voter_selection:AUTOMATIC_SERVERS_MIN:
+    Servers that become the voters unless an admin has named others
+  coterie.app.absences:OFTEN_ABSENT_S: Time asleep or off within about a week, from which a machine is often absent
+  coterie.app.absences:ABSENCE_S_MAX: Most that a single absence counts toward that time
   coterie_protocols.scheduling.claims.resource_budget:OVERTAKING_S_MAX:
     Time within which a later job with a higher priority can overtake one that waits for CPUs or memory
   coterie_protocols.scheduling.claims.open_tasks:PASSED_OVER_S_MAX:

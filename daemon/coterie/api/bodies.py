@@ -88,6 +88,8 @@ class InviteBody(_Body):
     labels: Annotated[tuple[Label, ...], Field(max_length=LABELS_MAX)] = ()
     uses: Annotated[int, Field(ge=1, le=USES_MAX)] = 1
     valid_s: Annotated[float, Field(gt=0.0, le=VALID_S_MAX, allow_inf_nan=False)] = 86_400.0
+    server: bool = False
+    """Whether the machine becomes a server."""
 
 
 class UnregisterBody(_Body):

@@ -57,6 +57,11 @@ class MembershipRecord:
     """The group key secret from the invitation. It is stored only until this peer is admitted."""
 
     @property
+    def is_invited_server(self) -> bool:
+        entry_op = self.events[-1].ops[0]
+        return isinstance(entry_op, Join) and entry_op.certificate.is_for_server
+
+    @property
     def is_admitted(self) -> bool:
         """Whether the record has the genesis event. If not, a member must still send the join event's ancestors."""
         return self.events[0].header.coterie is None
@@ -65,7 +70,7 @@ class MembershipRecord:
     def offered_labels(self) -> tuple[str, ...]:
         """The labels that this peer joined with, and those of its invitation."""
         entry_op = self.events[-1].ops[0]
-        return (*self.labels, *(entry_op.certificate.labels if isinstance(entry_op, Join) else ()))
+        return (*self.labels, *(entry_op.certificate.offered_labels if isinstance(entry_op, Join) else ()))
 
     @property
     def used_recovery_key(self) -> bool:

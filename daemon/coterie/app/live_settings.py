@@ -27,7 +27,9 @@ def subscribe_jobs(
     )
     return [
         reloader.rerun_on_change(list_names(Live.OFFER), partial(_announce_offer, components)),
-        reloader.rerun_on_change(list_names(Live.CAPACITY), MachineMonitor(components.peer.deliver).run),
+        reloader.rerun_on_change(
+            list_names(Live.CAPACITY), MachineMonitor(components.peer.deliver, components.store).run
+        ),
     ]
 
 

@@ -3,18 +3,22 @@
 import os
 import shutil
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 import structlog
 import trio
 
+from coterie.app.absences import Absences
+from coterie.node.ports.events import Store
 from coterie.settings.job_defaults import compute_default_job_memory
 from coterie.settings.settings import Settings
 from coterie.system.disk import compute_default_job_disk
 from coterie.system.gpus import detect_gpus
 from coterie.system.machine import count_cpus
-from coterie.system.owner_activity import is_on_battery, read_cpu_times
+from coterie.system.owner_activity import is_on_battery, is_portable, read_cpu_times
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.resources import AMOUNT_MAX, MachineStatus, Resources
 from coterie_protocols.stimuli import MachineMeasured
 
@@ -44,18 +48,21 @@ def measure_machine(settings: Settings, owner_cpu_percent: float = 0.0) -> Machi
             on_battery=settings.pause.on_battery and is_on_battery(),
             owner_cpu_percent=owner_cpu_percent,
         ),
+        has_battery=is_portable(),
     )
 
 
 class MachineMonitor:
     """Measures the machine periodically, and passes each measurement to `deliver`."""
 
-    def __init__(self, deliver: Callable[[MachineMeasured], Awaitable[None]]) -> None:
+    def __init__(self, deliver: Callable[[MachineMeasured], Awaitable[None]], store: Store) -> None:
         self._deliver = deliver
+        self._store = store
         self._owner_cpu_percent = 0.0
 
     async def run(self, settings: Settings) -> None:
         """Deliver measurements until cancelled, the first one immediately."""
+        absences = Absences(self._store)
         while True:
             cpu_times = read_cpu_times() if settings.pause.above_cpu_percent else None
             try:
@@ -63,6 +70,7 @@ class MachineMonitor:
             except OSError as error:
                 log.warning("cannot measure this machine; announcing the previous values", reason=str(error))
             else:
-                await self._deliver(MachineMeasured(machine))
+                is_often_absent = absences.record_presence(unix_ms() // 1000)
+                await self._deliver(MachineMeasured(replace(machine, is_often_absent=is_often_absent)))
             await trio.sleep(MEASUREMENT_INTERVAL_S)
             self._owner_cpu_percent = read_cpu_times().compute_owner_percent(cpu_times) if cpu_times else 0.0

@@ -12,6 +12,7 @@ import trio
 
 from coterie.cluster.debugging.pause_views import list_pauses
 from coterie.cluster.diagnosis.authority import describe_unsafe_members, read_trigger, read_undeclared_trigger
+from coterie.cluster.diagnosis.voter_risks import find_voter_risk
 from coterie.cluster.interface import Values
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
@@ -51,7 +52,7 @@ from coterie.node.ports.tasks import Logs
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.node.transfer.fetch_server import UploadProgress, read_blob
 from coterie.system.wall_clock import format_rfc3339, unix_ms
-from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
+from coterie_protocols.clock.ops import LABELS_MAX, ROLES, SERVER_LABEL, Artifact, Role, RunId
 from coterie_protocols.errors import (
     LOST_ADMIN_HINT,
     MISSING_ROLE_HINT,
@@ -118,6 +119,7 @@ class DaemonService:
         """Return a summary of the daemon's state."""
         replica = self._replica
         statuses = [replica.runs.get_status(run) for run in replica.runs.workflow_runs]
+        risk = find_voter_risk(replica)
         return StatusView(
             peer=replica.me,
             name=self.name,
@@ -160,6 +162,9 @@ class DaemonService:
             outdated=tuple(describe_outdated_members(replica).values()),
             voters=tuple(map(replica.members.get_name, replica.finality.voters)),
             missing_voters=tuple(map(replica.members.get_name, replica.finality.missing_voters)),
+            voters_warning=risk.warning,
+            voters_fix=risk.fix,
+            is_synced=replica.finality.is_synced,
             pauses=tuple(view for _, view in list_pauses(replica)),
             to_upgrade=tuple(map(replica.members.get_name, replica.members.outdated)),
             accepts_packed_trees=not replica.members.find_older_than(PACKED_TREES_VERSION),
@@ -376,6 +381,11 @@ class DaemonService:
             )
         if not roles or not set(roles) <= ROLES:
             raise UserError(f"unknown role among {', '.join(roles)}", "valid roles: " + ", ".join(sorted(ROLES)))
+        if SERVER_LABEL in labels and (uses != 1 or set(roles) != {"submit", "work"}):
+            raise UserError(
+                "an invitation for a server admits one machine, with the roles of a server",
+                "omit --uses and --role; to add roles later, use: coterie peer role",
+            )
         if len(labels) > LABELS_MAX or not 1 <= uses <= 1_000_000 or not 0 < valid_s <= INVITE_VALID_S_MAX:
             raise UserError(
                 "the number of labels, the number of uses or the validity period is out of range",

@@ -7,7 +7,12 @@ from statistics import median_high, median_low
 from typing import Final, Literal
 
 from coterie.actions.sandbox.isolation.strict import UNTRUSTED_DECLINED
-from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
+from coterie.cluster.diagnosis.approvers import (
+    NEW_APPROVERS_HINT,
+    format_lost_approvers,
+    has_former_approver,
+    select_remaining_approvers,
+)
 from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import MemberView
@@ -138,6 +143,10 @@ class HealthChecks:
         }
         if orphaned:
             yield CheckView("approvers", "warn", format_lost_approvers(sorted(orphaned)), NEW_APPROVERS_HINT)
+        peers = {member.peer for member in members}
+        if outdated := {item.name for item in rules if has_former_approver(item.approvers, peers)} - orphaned:
+            message = f"a removed machine is still listed as an approver of {format_names(sorted(outdated))}"
+            yield CheckView("approvers", "warn", message, "repeat `coterie environment set NAME` without it")
         used = {
             (item.repository, item.environment) for item in secrets if item.environment not in ("", DEPENDABOT_SCOPE)
         }
@@ -255,10 +264,13 @@ def check_voters(status: StatusView) -> Iterator[CheckView]:
     elif status.missing_voters:
         message = "no quorum: results stay provisional, and protected jobs wait"
         fix = (
-            f"start {format_names(status.missing_voters)}; if they are often offline, make only the machines that stay "
-            "on voters: coterie voters set NAME...; if they are lost, run: coterie recovery status"
+            f"start {format_names(status.missing_voters)}; if they are often offline, choose voters that stay on, who "
+            "take over once the quorum is back: coterie voters set NAME...; "
+            "if they are lost, run: coterie recovery status"
         )
         yield CheckView("voters", "warn", message, fix)
+    elif status.voters_warning:
+        yield CheckView("voters", "warn", status.voters_warning, status.voters_fix)
     elif status.voters:
         yield CheckView("voters", "ok", f"{format_names(status.voters)}; a quorum is reachable")
 

@@ -18,6 +18,7 @@ from coterie.cluster.diagnosis.authority import (
     name_initiators,
 )
 from coterie.cluster.diagnosis.finality import explain_finality
+from coterie.cluster.diagnosis.rule_support import name_release
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
@@ -338,6 +339,7 @@ def build_member_view(
         draining=replica.capacity.is_draining(peer),
         paused=replica.capacity.get_pause_reason(peer),
         capacity=None if machine is None else _build_capacity_view(machine, reserved),
+        version=name_release(replica.members.get_version(peer)),
     )
 
 

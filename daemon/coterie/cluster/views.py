@@ -391,6 +391,11 @@ class StatusView:
     """The paused jobs on all machines."""
     to_upgrade: tuple[str, ...] = ()
     """The names of the members that must be upgraded before results can become final."""
+    voters_warning: str = ""
+    """Set if the quorum depends on machines that sleep. `voters_fix` has the remedy."""
+    voters_fix: str = ""
+    is_synced: bool = False
+    """Whether this machine has had all events of another one at some time since the daemon started."""
     accepts_packed_trees: bool = False
     """Whether the releases of all members allow a source tree whose files are only in its Git pack."""
     schema: Literal["coterie.status/1"] = "coterie.status/1"

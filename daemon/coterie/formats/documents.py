@@ -73,6 +73,9 @@ class StatusDocument(TypedDict):
     unverified_removal: NotRequired[str]
     pauses: NotRequired[list[PauseDocument]]
     to_upgrade: NotRequired[list[str]]
+    voters_warning: NotRequired[str]
+    voters_fix: NotRequired[str]
+    is_synced: NotRequired[bool]
     accepts_packed_trees: NotRequired[bool]
     schema: Literal["coterie.status/1"]
 
@@ -111,6 +114,7 @@ class MemberDocument(TypedDict):
     draining: NotRequired[bool]
     paused: NotRequired[str]
     capacity: NotRequired[CapacityDocument | None]
+    version: NotRequired[str]
 
 
 class FormerMemberDocument(TypedDict):
@@ -347,6 +351,7 @@ class InviteDocument(TypedDict):
     uses: int
     expires_at: str
     long_token: NotRequired[str]
+    is_server: NotRequired[bool]
     schema: Literal["coterie.invite/1"]
 
 
@@ -1101,6 +1106,8 @@ class VotersDocument(TypedDict):
     forced_by: NotRequired[str | None]
     pending: NotRequired[list[VoterDocument]]
     outdated: NotRequired[list[str]]
+    servers: NotRequired[list[VoterDocument]]
+    follows_servers: NotRequired[bool]
     schema: Literal["coterie.voters/1"]
 
 

@@ -16,6 +16,11 @@ def list_batteries(directory: Path = POWER_SUPPLY_DIR) -> list[Path]:
     ]
 
 
+def is_portable(directory: Path = POWER_SUPPLY_DIR) -> bool:
+    """Return whether the machine has a battery of its own. An uninterruptible power supply is not one."""
+    return any(_read_attribute(battery, "type") == "Battery" for battery in list_batteries(directory))
+
+
 def is_on_battery(directory: Path = POWER_SUPPLY_DIR) -> bool:
     return any(_read_attribute(battery, "status") == "Discharging" for battery in list_batteries(directory))
 

@@ -51,7 +51,14 @@ def decision_op_to_value(op: Decision | SetVoters | Discard) -> dict[str, Value]
                 "signatures": [signature.hex() for signature in op.signatures],
             }
         case SetVoters():
-            return {"op": "voters", "voters": list(op.voters), "named": op.named, "force": op.forced_position}
+            return {
+                "op": "voters",
+                "voters": list(op.voters),
+                "named": op.named,
+                "force": op.forced_position,
+                **({"servers": True} if op.follows_servers else {}),
+                **({"automatic": True} if op.is_automatic else {}),
+            }
         case Discard():
             return {"op": "discard", "run": op.run, "task": op.task, "claim": op.claim}
 
@@ -124,7 +131,13 @@ def parse_decision_untrusted(fields: Fields) -> Decision:
 
 def parse_set_voters_untrusted(fields: Fields) -> SetVoters:
     """Parse a `voters` op."""
-    return SetVoters(_parse_voters(fields), fields.flag("named"), fields.integer("force", 0, MS_MAX))
+    return SetVoters(
+        _parse_voters(fields),
+        fields.flag("named"),
+        fields.integer("force", 0, MS_MAX),
+        follows_servers=fields.raw("servers") is True,
+        is_automatic=fields.raw("automatic") is True,
+    )
 
 
 def parse_discard_untrusted(fields: Fields) -> Discard:

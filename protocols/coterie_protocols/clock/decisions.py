@@ -155,11 +155,16 @@ class SetVoters:
 
     The current voters normally decide to hand over. With `forced_position`, `voters` take over at that position of the
     coterie's sequence without their consent, and also decide all runs that are not final yet.
+
+    With `follows_servers`, the admin has named exactly the servers. An op `is_automatic` if nobody asked for it. Both
+    affect only which further ops an admin's machine writes.
     """
 
     voters: tuple[PeerId, ...]
     named: bool
     forced_position: int = 0
+    follows_servers: bool = False
+    is_automatic: bool = False
 
 
 @dataclass(frozen=True, slots=True)

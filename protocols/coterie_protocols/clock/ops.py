@@ -46,6 +46,8 @@ KEYED_ROLES: Final[frozenset[Role]] = frozenset({"vouch", "server"})
 """The roles that only a role change grants, each in a key of its own, which older peers ignore."""
 SERVER_ROLES: Final[frozenset[Role]] = frozenset({"server", "submit", "vouch", "work"})
 """The roles that are granted with `server`, so that older peers also let a server poll, run jobs and vouch."""
+SERVER_LABEL: Final = "coterie:server"
+"""Marks the invitation of a server. It is a label, because all releases sign and pass on those."""
 
 OPS_MAX = 64
 NEEDS_MAX = 512
@@ -93,6 +95,15 @@ class Certificate:
     expires_ms: int
     uses: int
     signature: bytes
+
+    @property
+    def is_for_server(self) -> bool:
+        return SERVER_LABEL in self.labels and self.uses == 1
+
+    @property
+    def offered_labels(self) -> tuple[str, ...]:
+        """The `runs-on` labels of the invited peer."""
+        return tuple(label for label in self.labels if label != SERVER_LABEL)
 
 
 @dataclass(frozen=True, slots=True)

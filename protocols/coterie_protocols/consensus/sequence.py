@@ -94,9 +94,13 @@ class CoterieSequence:
 
     def get_named_voters(self, authority: Authority) -> tuple[PeerId, ...]:
         """Return the voters that an admin named last. Empty if the default applies."""
-        choices = [choice for choice in self._choices if authority.had_role(choice[0], "admin")]
-        newest = max(choices, key=lambda choice: (choice[0].lamport, choice[0].cid), default=None)
-        return newest[1].voters if newest is not None and newest[1].named else ()
+        newest = next(iter(self.list_choices(authority)), None)
+        return newest.voters if newest is not None and newest.named else ()
+
+    def list_choices(self, authority: Authority) -> list[SetVoters]:
+        """Return the admins' choices of voters, newest first."""
+        choices = (choice for choice in self._choices if authority.had_role(choice[0], "admin"))
+        return [op for _, op in sorted(choices, key=lambda choice: (choice[0].lamport, choice[0].cid), reverse=True)]
 
     def get_epoch_for_run(self, submitted_in: int, authority: Authority) -> Epoch | None:
         """Return the epoch whose voters decide a run that has its own sequence. None if that epoch is not known yet.

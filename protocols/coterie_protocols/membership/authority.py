@@ -4,6 +4,7 @@ Authority is resolved before any other op is evaluated. It is recomputed from sc
 never updated incrementally.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -25,7 +26,13 @@ from coterie_protocols.membership.entries import Member as Member
 from coterie_protocols.membership.entries import build_rules_op as build_rules_op
 from coterie_protocols.membership.entries import extract_authority_ops as extract_authority_ops
 from coterie_protocols.membership.ranking import find_mixed_entries, find_secondary_keys, rank_peers
-from coterie_protocols.membership.role_history import AdminAction, LogOrder, RoleHistory, UnforkedLogOrder
+from coterie_protocols.membership.role_history import (
+    SERVER_PREREQUISITES,
+    AdminAction,
+    LogOrder,
+    RoleHistory,
+    UnforkedLogOrder,
+)
 
 REVOKED_INVITATION_REASON: Final = "its invitation had been revoked"
 NO_ROLE_HISTORIES: Final[RoleHistories] = {}
@@ -166,6 +173,22 @@ class Authority:
             and not history.is_removed_by_others
             and peer not in key_issuers
         }
+
+    def find_invited_servers(self) -> list[PeerId]:
+        """Return the members that were invited as servers, and whose roles no admin has ever changed.
+
+        An invitation that admitted several peers during a partition is ambiguous, and makes no further servers.
+        """
+        everyone = (*self.members.values(), *(former.member for former in self.former.values()))
+        uses = Counter(member.invite for member in everyone)
+        return [
+            peer
+            for peer, member in sorted(self.members.items())
+            if member.is_invited_server
+            and member.roles == SERVER_PREREQUISITES
+            and uses[member.invite] == 1
+            and not self.get_role_changes(peer)
+        ]
 
     def find_overused_invitations(self) -> list[list[Member]]:
         """Return the members of each invitation that was used too often, as can happen during a network partition."""

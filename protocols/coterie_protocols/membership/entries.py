@@ -33,6 +33,7 @@ class Member:
     uses: int = 0
     version: int = 1
     """The protocol version with which the peer joined."""
+    is_invited_server: bool = False
 
 
 Members = dict[PeerId, Member]
@@ -177,8 +178,17 @@ def _member_from_genesis(header: Header, op: Genesis) -> Member:
 
 def _member_from_join(header: Header, op: Join) -> Member:
     certificate = op.certificate
-    labels = tuple(dict.fromkeys((*certificate.labels, *op.labels)))
+    labels = tuple(dict.fromkeys((*certificate.offered_labels, *op.labels)))
     roles = frozenset(certificate.roles)
     return Member(
-        header.author, header.cid, op.name, roles, labels, op.slots, certificate.invite, certificate.uses, op.version
+        header.author,
+        header.cid,
+        op.name,
+        roles,
+        labels,
+        op.slots,
+        certificate.invite,
+        certificate.uses,
+        op.version,
+        certificate.is_for_server,
     )

@@ -16,6 +16,7 @@ The main components are:
 - `removal_notices`: notifies and disconnects former members
 - `revoked_joins`: removes peers admitted by a revoked invitation
 - `departures`: confirms that an admin has left
+- `server_upkeep`: grants the role `server`, and names the servers as the voters
 - `group_keys`: maintains the key shared by the current members
 - `name_publisher`: publishes this machine's name
 - `local_requests`: handles requests of the local user and runner
@@ -64,6 +65,7 @@ from coterie_protocols.replica.members.member_requests import MemberRequests
 from coterie_protocols.replica.members.name_publisher import NamePublisher
 from coterie_protocols.replica.members.removal_notices import RemovalNotices
 from coterie_protocols.replica.members.revoked_joins import RevokedJoins
+from coterie_protocols.replica.members.server_upkeep import ServerUpkeep
 from coterie_protocols.replica.message_dispatch import MessageDispatcher
 from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.replica.persistence import DerivedState, Persistence
@@ -221,6 +223,7 @@ class Replica:
             self._recovery,
             self._event_exchange.request_events,
         )
+        self._server_upkeep = ServerUpkeep(members, self._finalizer.selection, self._recovery)
         self._requests = LocalRequests(
             self.me,
             self.state,
@@ -490,6 +493,7 @@ class Replica:
             if not self.sync.is_receiving_response:
                 self._revoked_joins.remove_when_due(reaction)
                 self._departures.confirm(reaction)
+                self._server_upkeep.write_when_due(reaction)
             changed |= self._decide(reaction)
         self.group_keys.update(
             reaction, may_create=not self._recovery.is_in_progress(now) and not self.sync.is_receiving_response
@@ -535,7 +539,8 @@ class Replica:
             times.append(self._recovery.until)
         else:
             times += self.scheduler.deadline(), self._finalizer.deadline(now)
-            times.append(float("inf") if self.sync.is_receiving_response else self.group_keys.deadline())
+            if not self.sync.is_receiving_response:
+                times += self.group_keys.deadline(), self._server_upkeep.deadline
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))
             times.append(now.monotonic if self._decisions else float("inf"))
         self._due = min(times)  # used to detect late timers

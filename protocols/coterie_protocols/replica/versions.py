@@ -45,7 +45,7 @@ class MemberVersions:
         return [peer for peer in self.state.members if self.is_outdated(peer, version)]
 
     def is_outdated(self, member: PeerId, version: int = FINALITY_VERSION) -> bool:
-        return self._get_version(member) < version
+        return self.get_version(member) < version
 
     def can_confirm(self, voter: PeerId) -> bool:
         """Return whether a voter's release confirms transitions. A former member takes no part in decisions."""
@@ -67,7 +67,7 @@ class MemberVersions:
             return RULES_V2
         return RULES_V3 if self.find_outdated(STRICT_CANCELS_VERSION) else RULES_V4
 
-    def _get_version(self, peer: PeerId) -> int:
+    def get_version(self, peer: PeerId) -> int:
         if peer == self.me:
             return self.version
         announcement = self.presence.get_status(peer).announcement

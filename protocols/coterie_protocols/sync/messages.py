@@ -66,6 +66,8 @@ REUSE_VERSION: Final = 7
 """The version of release 0.5.0, the first that observes Git and always runs the jobs that gate privileged ones."""
 RUNNER_LABELS_VERSION: Final = 7
 """Accepts the labels of other providers of runners, and leaves x64 labels to x64 members."""
+SERVERS_VERSION: Final = 7
+"""The first version that knows the role `server`."""
 VERSION: Final = 7
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -94,6 +94,11 @@ async def test_every_operation_rejects_an_unknown_member(autojump_clock: MockClo
             await call()
 
 
+async def test_a_server_is_replaced_by_a_server(autojump_clock: MockClock, membership: Service, member: str) -> None:
+    await membership.set_roles(member, ("server",))
+    assert (await membership.replace(member, "", "")).roles_to_set == ()
+
+
 async def test_replace_names_the_role_that_no_invitation_can_grant(
     autojump_clock: MockClock, membership: Service, member: str
 ) -> None:

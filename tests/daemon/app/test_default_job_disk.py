@@ -13,6 +13,7 @@ from coterie.app.machine_monitor import MachineMonitor
 from coterie.app.runner_settings import build_runner_settings
 from coterie.settings.settings import Settings
 from coterie_protocols.stimuli import MachineMeasured
+from simulation.memory_store import MemoryStore
 from support.runner_harness import RunnerHarness
 
 MIB = 1024**2
@@ -47,7 +48,7 @@ async def test_the_announced_limit_follows_the_free_space(
         await sender.send(measured)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(MachineMonitor(deliver).run, Settings(data_dir=tmp_path))
+        nursery.start_soon(MachineMonitor(deliver, MemoryStore()).run, Settings(data_dir=tmp_path))
         await receiver.receive()
         assert (await receiver.receive()).machine.per_job.disk == 20 * MIB
         nursery.cancel_scope.cancel()

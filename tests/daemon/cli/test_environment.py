@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.render.formatting import format_state_line
+from coterie.cluster.health_checks import HealthChecks
+from coterie.cluster.members.views import FormerMemberView
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.views import EnvironmentView, ValueView
 from support.cli_runner import Cli
@@ -226,3 +228,11 @@ def test_protection_alone_is_not_taken_for_a_branch_rule(
     (file := tmp_path / "key").write_text("value")
     result = cli("secret", "set", "KEY", "--environment", "prod", "--file", str(file))
     assert (result.code, "jobs of any branch can read it" in result.err) == (0, not branches)
+
+
+def test_an_approver_that_was_removed_is_marked(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.former_member_views = (FormerMemberView("gone", "attic", OTHER, "2026-12-30T00:00:00Z", ""),)
+    fake_daemon.environments.set(EnvironmentView("prod", "", (), (), (OTHER, "gone")))
+    assert "beta or attic (removed)" in cli("environment", "list").out
+    [check] = (check for check in HealthChecks(fake_daemon).run_checks().checks if check.name == "approvers")
+    assert check.value == "a removed machine is still listed as an approver of prod"

@@ -4,9 +4,10 @@ from dataclasses import replace
 
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
-from coterie_protocols.clock.ops import Role, SetRoles
+from coterie_protocols.clock.ops import SERVER_LABEL, SERVER_ROLES, Role, SetRoles
 from coterie_protocols.effects import Reply
 from coterie_protocols.errors import NotAllowed, UserError
+from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import RoleChangeRequested
 from protocols.builders import EventBuilder, key
 from protocols.removal_vectors import ANNA, BEN, CARL, build_coterie
@@ -69,3 +70,30 @@ def test_the_role_is_a_key_that_older_releases_ignore() -> None:
     op = SetRoles(key(2).peer_id, ("server", "submit", "vouch", "work"), 0, None)
     assert op_to_value(op) == op_to_value(replace(op, roles=("submit", "vouch", "work"))) | {"server": True}
     assert parse_op_untrusted(op_to_value(op)) == op
+
+
+def list_invited_servers(pen: EventBuilder) -> list[PeerId]:
+    return ReplicaHarness(pen, CARL, settled=False).replica.members.find_invited_servers()
+
+
+def test_an_invitation_makes_one_server_at_most() -> None:
+    pen = build_coterie()
+    pen.join(10, labels=(SERVER_LABEL,))  # its own claim
+    pen.join_with(11, pen.certificate(911, labels=(SERVER_LABEL,), uses=2), 911)
+    certificate = pen.certificate(912, labels=(SERVER_LABEL,))
+    pen.join_with(12, certificate, 912)
+    assert list_invited_servers(pen) == [key(12).peer_id]
+    pen.join_with(13, certificate, 912)
+    assert list_invited_servers(pen) == []
+    pen.remove(1, 12)
+    assert list_invited_servers(pen) == []
+
+
+def test_a_grant_from_old_state_does_not_restore_the_role() -> None:
+    pen = build_coterie()
+    entry = pen.join_with(10, pen.certificate(910, labels=(SERVER_LABEL,)), 910)
+    granted = pen.set_roles(1, 10, *sorted(SERVER_ROLES))
+    pen.set_roles(1, 10, "submit", "work", after=[granted])
+    assert list_invited_servers(pen) == []
+    pen.set_roles(ANNA, 10, *sorted(SERVER_ROLES), parents=[entry])
+    assert ReplicaHarness(pen, CARL).replica.members[key(10).peer_id].roles == {"submit", "work"}

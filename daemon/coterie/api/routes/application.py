@@ -51,6 +51,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeepBody, KeptRunView
+from coterie_protocols.clock.ops import SERVER_LABEL
 
 RUNS_MAX = 1000
 LOG_OFFSET_MAX = 2**40
@@ -227,7 +228,8 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
     @routes.post("/v1/invites", status=201)
     async def invite(body: bodies.InviteBody) -> InviteView:
         """Create an invitation token."""
-        return daemon.invite(body.roles, body.labels, body.uses, body.valid_s)
+        labels = (*body.labels, SERVER_LABEL) if body.server else body.labels
+        return daemon.invite(body.roles, labels, body.uses, body.valid_s)
 
     @routes.post("/v1/store/verify")
     async def verify() -> views.VerifyView:

@@ -238,7 +238,9 @@ def list_(socket: Path | None, as_json: bool) -> None:
     if not document["environments"]:
         print_message("no environment has rules; add rules with: coterie environment set NAME --branch main")
         return
-    names = map_peer_names(client.members())
+    members = client.members()
+    names = map_peer_names(members)
+    names |= {former["peer"]: f"{names[former['peer']]} (removed)" for former in members.get("former", ())}
     rows = [
         [
             rules["name"],

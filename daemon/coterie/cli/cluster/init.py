@@ -9,7 +9,7 @@ import click
 from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, format_location_options, json_option
 from coterie.cli.render.output import print_error, print_json, print_message
 from coterie.system.locations import get_default_data_dir
-from coterie.system.owner_activity import list_batteries
+from coterie.system.owner_activity import is_portable, list_batteries
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -187,6 +187,21 @@ def join(
         from coterie.cli.admin.detach import start_in_background
 
         start_in_background(config, overrides)
+    if not as_json:
+        _advise_new_member(joined, settings, is_running=detach)
+
+
+def _advise_new_member(joined: "MembershipRecord", settings: "Settings", *, is_running: bool) -> None:
+    from coterie.cli.cluster.servers import warn_about_voters
+    from coterie.client.calls.client import Client
+
+    if joined.is_invited_server:
+        print_message("this machine becomes a server when an admin's machine is next online; see: coterie peer list")
+    elif not (is_running and warn_about_voters(Client(settings.socket))) and "work" in joined.roles and is_portable():
+        print_message(
+            "warning: this machine has a battery and may become a voter, so deployments could wait while it sleeps\n"
+            "hint: run `coterie doctor`, or name the machines that stay on, as an admin: coterie voters set NAME..."
+        )
 
 
 @click.command("renew", epilog="Example:  coterie down && coterie peer renew && coterie up")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from coterie.cli.cluster.servers import offer_servers_as_voters
 from coterie.cli.options import Command, daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message, print_text
@@ -129,7 +130,8 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
     A `server` stays on, and the admins trust it with the forge. It also has `submit`, `work` and `vouch`. If `server`
     is the only role given, the machine keeps its current roles, and NAME can be this machine.
     """
-    document: RolesDocument = get_client(socket).post("/v1/members/roles", {"member": name, "roles": roles})
+    client = get_client(socket)
+    document: RolesDocument = client.post("/v1/members/roles", {"member": name, "roles": roles})
     if as_json:
         print_json(document)
         return
@@ -138,6 +140,8 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
     if "admin" in document["roles"] and not document["invites"]:
         print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
     _warn_outdated_members(document)
+    if "server" in roles:
+        offer_servers_as_voters(client)
 
 
 @click.command("heir", epilog="Example:  coterie peer heir desk")

@@ -9,6 +9,7 @@ import click
 from coterie.cli.cluster.drain import drain
 from coterie.cli.cluster.init import renew
 from coterie.cli.cluster.membership import ROLES, heir, remove, replace, role
+from coterie.cli.cluster.servers import advise_on_invited_server
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import format_age, format_ago, format_count, map_peer_names, shorten_peer_id
@@ -49,7 +50,7 @@ def list_(socket: Path | None, as_json: bool, with_former: bool) -> None:
 def _print_members(document: "MembersDocument", with_former: bool) -> None:
     """Print one line per member. On a terminal, which is too narrow for them, the resources get their own table."""
     members = document["members"]
-    header = ["name", "peer ID", "state", "seen", "slots", "roles", "labels"]
+    header = ["name", "peer ID", "state", "seen", "slots", "version", "roles", "labels"]
     rows = [
         *(_format_row(member) for member in members),
         *(_format_former_row(former, document) for former in document.get("former", ()) if with_former),
@@ -86,11 +87,14 @@ def _format_row(member: "MemberDocument") -> list[str]:
         member["name"],
         shorten_peer_id(member["peer"]),
         colorize(
-            format_member_state(member) + " (not connected)" * is_disconnected,
+            format_member_state(member)
+            + ", server" * ("server" in member["roles"])
+            + " (not connected)" * is_disconnected,
             MEMBER_STATE_COLORS.get(member["state"], "dim"),
         ),
         "" if member["seen_s"] is None else format_ago(member["seen_s"]),
         "" if member["state"] == "unknown" else f"{member['free']}/{member['slots']}",
+        member.get("version", ""),
         ",".join(member["roles"]),
         ", ".join(member["labels"]),
     ]
@@ -104,6 +108,7 @@ def _format_former_row(former: "FormerMemberDocument", document: "MembersDocumen
         shorten_peer_id(former["peer"]),
         colorize(departure, "dim"),
         format_age(former["at"]),
+        "",
         "",
         "",
         former["reason"],
@@ -130,6 +135,9 @@ class Duration(click.ParamType[float, str]):
 @click.command("invite", epilog="Example:  coterie invite --role work --uses 3 --valid 2h")
 @daemon_options
 @click.option(
+    "--server", is_flag=True, help="Invite one server: a machine that stays on, and is trusted with the forge."
+)
+@click.option(
     "--role",
     "roles",
     multiple=True,
@@ -149,6 +157,7 @@ class Duration(click.ParamType[float, str]):
 def invite(
     socket: Path | None,
     as_json: bool,
+    server: bool,
     roles: tuple[str, ...],
     labels: tuple[str, ...],
     uses: int,
@@ -161,14 +170,19 @@ def invite(
     """
     request = {"roles": roles or ("submit", "work"), "labels": labels, "uses": uses, "valid_s": valid}
     client = get_client(socket)
-    document = client.invite(request)
+    document = client.invite({**request, "server": True} if server else request)  # older daemons reject the key
     if as_json:
         print_json(document)
         return
     print((long and document.get("long_token")) or document["token"])  # older daemons have only the long token
     machines, allowed = format_count(document["uses"], "machine"), ", ".join(document["roles"])
     print_message("on the new machine: coterie join -d TOKEN")
-    print_message(f"the token admits {machines} with the roles {allowed}, and expires at {document['expires_at']}")
+    admitted = "1 server" if server else f"{machines} with the roles {allowed}"
+    print_message(f"the token admits {admitted}, and expires at {document['expires_at']}")
+    if server:
+        advise_on_invited_server(client)
+    else:
+        print_message("for a machine that stays on, so that laptops can sleep: coterie invite --server")
     if client.network()["verdict"]["reach"] in ("nearby", "nobody"):
         print_message(
             "this machine is currently reachable only from the local network, if at all; to invite a machine "

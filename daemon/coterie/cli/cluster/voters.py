@@ -32,7 +32,8 @@ def voters() -> None:
     """Show and choose the machines that make results final.
 
     Final results and protected jobs need a quorum: more than half of the voters, or exactly half including the first.
-    By default, the voters are the five most senior machines with the work role.
+    By default, the voters are the servers if there are at least three, and otherwise the five most senior machines with
+    the work role.
     """
 
 
@@ -51,7 +52,8 @@ def list_(socket: Path | None, as_json: bool) -> None:
 def set_(socket: Path | None, as_json: bool, force: bool, yes: bool, names: tuple[str, ...]) -> None:
     """Make the machines NAMES the voters. The first one breaks ties.
 
-    Choose machines that are always on, such as the one server among several laptops.
+    Choose machines that are always on, such as the one server among several laptops. If you name exactly the servers,
+    the voters change with the servers from then on.
     """
     _change_voters(socket, names, as_json=as_json, force=force, yes=yes)
 

@@ -128,6 +128,8 @@ def approve(
     print_message(
         f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
     )
+    if document.get("missing_voters") and not reject:
+        print_message(document.get("finality_note", ""))
 
 
 def _refuse_unnamed_commit(run: RunDocument) -> None:

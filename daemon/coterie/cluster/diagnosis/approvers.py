@@ -1,6 +1,6 @@
 """Determines whether anyone can still approve the jobs of an environment."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final, TypeVar
 
 from coterie.formats.humanize import format_names
@@ -17,6 +17,10 @@ Peer = TypeVar("Peer", bound=str)
 def select_remaining_approvers(approvers: Iterable[Peer], has_role: Callable[[Peer, Role], bool]) -> list[Peer]:
     """Return the approvers that can still approve. `has_role` is false for a peer that is not a member."""
     return [peer for peer in approvers if name_forge_approver(peer) or has_role(peer, _APPROVER_ROLE)]
+
+
+def has_former_approver(approvers: Iterable[str], members: Container[str]) -> bool:
+    return any(not name_forge_approver(approver) and approver not in members for approver in approvers)
 
 
 def name_approver(approver: str, get_member_name: Callable[[PeerId], str]) -> str:

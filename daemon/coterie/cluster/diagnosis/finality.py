@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from coterie.formats.humanize import format_names
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.finality import QUORUM_WAIT
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -26,6 +27,11 @@ def explain_finality(replica: ReplicaQueries, run: Run) -> str:
         subject = "the result can still change" if state == "provisional" else "the result will be provisional"
         if replica.finality.lacks_history:
             return f"{subject}, because this machine has lost its history; see: coterie recovery status"
+        if waiting := [task for task in run.protected_tasks if replica.finality.get_wait_reason(run, task)]:
+            return (
+                f"{QUORUM_WAIT}: {format_names(waiting)} will start when the voters return; unreachable: "
+                f"{list_names(missing)}; if they are lost, see: coterie recovery status"
+            )
         return (
             f"{subject}, because the voters have no quorum; unreachable: {list_names(missing)}; "
             "if they are lost, see: coterie recovery status"

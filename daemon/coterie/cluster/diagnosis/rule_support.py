@@ -7,7 +7,13 @@ from coterie.formats.humanize import format_names
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, PEOPLE_VERSION, REUSE_VERSION
+from coterie_protocols.sync.messages import (
+    FINALITY_VERSION,
+    HORIZON_PARTS_VERSION,
+    PEOPLE_VERSION,
+    REUSE_VERSION,
+    VERSION,
+)
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 
 OLDER_MEMBERS_HINT: Final = "upgrade those machines, or remove them with `coterie peer remove`"
@@ -65,6 +71,14 @@ def describe_reused_gates(replica: ReplicaQueries) -> Iterator[str]:
             f"in the runs that {names} would poll, machines before 0.5.0 also reuse the jobs that gate deployments; "
             "upgrade them, or use `coterie repository add --no-reuse-results`"
         )
+
+
+def name_release(version: int) -> str:
+    """Return the release, such as `0.4`, that has a protocol version. Patch releases share theirs."""
+    if version > VERSION:
+        return "newer"
+    release = next(release for release, newest in {"0.1.0": 1, **_VERSIONS}.items() if version <= newest)
+    return release.removesuffix(".0")
 
 
 def _name_older(replica: ReplicaQueries, release: str, roles: tuple[Role, ...], *, includes_pollers: bool) -> str:

@@ -81,7 +81,8 @@ def make_invitation(
         token_from_text_untrusted(long_token)
     except BadMessage as error:
         raise UserError(f"the invitation would be invalid: {error}", "use fewer or shorter labels") from None
-    return InviteView(token, terms.roles, terms.labels, terms.uses, format_rfc3339(expires_ms), long_token)
+    labels, expires_at = certificate.offered_labels, format_rfc3339(expires_ms)
+    return InviteView(token, terms.roles, labels, terms.uses, expires_at, long_token, certificate.is_for_server)
 
 
 def select_contacts(

@@ -28,7 +28,7 @@ from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
-from coterie_protocols.clock.ops import KEYED_ROLES, Role
+from coterie_protocols.clock.ops import KEYED_ROLES, SERVER_LABEL, SERVER_ROLES, Role
 from coterie_protocols.encoding import Cid, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -98,10 +98,12 @@ class MembershipService:
         """Remove a member, and invite a replacement with the same name, roles and labels. May raise UserError."""
         member = find_member(self._replica, name)
         record, member_name = self._replica.members[member], self._replica.members.get_name(member)
-        labels = self._replica.members.get_invited_labels(member)
+        is_awaited = member in self._replica.members.find_invited_servers()
+        is_server = is_awaited or record.roles == SERVER_ROLES
+        labels = self._replica.members.get_invited_labels(member) + (SERVER_LABEL,) * is_server
         invitation = self.invite(tuple(sorted(record.roles - KEYED_ROLES)), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
-        roles_to_set = tuple(sorted(record.roles)) if record.roles & KEYED_ROLES else ()
+        roles_to_set = tuple(sorted(record.roles)) if record.roles & KEYED_ROLES and not is_server else ()
         return ReplacementView(invitation.token, invitation.expires_at, removal, roles_to_set)
 
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:

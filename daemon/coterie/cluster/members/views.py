@@ -57,6 +57,8 @@ class MemberView:
     draining: bool = False
     paused: str = ""
     capacity: CapacityView | None = None
+    version: str = ""
+    """Its release, such as `0.4`, as far as its protocol version tells."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,7 @@ class InviteView:
     uses: int
     expires_at: str
     long_token: str = ""
+    is_server: bool = False
     schema: Literal["coterie.invite/1"] = "coterie.invite/1"
 
 

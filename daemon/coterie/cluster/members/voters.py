@@ -38,6 +38,9 @@ class VotersView:
     forced_by: str | None = None
     pending: tuple[VoterView, ...] = ()
     outdated: tuple[str, ...] = ()
+    servers: tuple[VoterView, ...] = ()
+    follows_servers: bool = False
+    """Whether the voters change with the servers."""
     schema: Literal["coterie.voters/1"] = "coterie.voters/1"
 
 
@@ -56,6 +59,8 @@ def build_voters_view(replica: ReplicaQueries) -> VotersView:
         forced_by=finality.epoch.forced_by and get_name(finality.epoch.forced_by),
         pending=() if finality.desired_voters == finality.voters else describe(finality.desired_voters),
         outdated=tuple(map(get_name, replica.members.outdated)),
+        servers=describe(finality.servers),
+        follows_servers=finality.follows_servers,
     )
 
 

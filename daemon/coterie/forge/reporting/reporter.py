@@ -209,7 +209,7 @@ class CommitReporter:
     def _track_runs(self, changed: Iterable[RunId | None], *, is_takeover: bool) -> None:
         node, since_ms = self.node, self._get_since_ms()
         # These can change the wanted statuses without a change to any run.
-        inputs = self._election.record, bool(node.finality.missing_voters), since_ms // EXPIRY_INTERVAL_MS
+        inputs = self._election.record, node.finality.missing_voters, since_ms // EXPIRY_INTERVAL_MS
         if is_takeover or self._scanned[0] is not node.runs.epoch or self._scanned[1] != inputs:
             self._scanned = node.runs.epoch, inputs
             self._reconciler.retain(self._track(node.runs.all, since_ms, is_urgent=False))

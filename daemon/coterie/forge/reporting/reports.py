@@ -14,6 +14,7 @@ from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import format_duration, truncate_to_line
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.replica.queries.finality import QUORUM_WAIT
 from coterie_protocols.results import NO_MACHINE
 from coterie_protocols.workflow.planning.task_specs import strip_placeholder
 
@@ -211,8 +212,10 @@ def limit_to_budget(reports: Sequence[JobReport], current: Mapping[str, str], wr
 
 
 def _describe_job(run: RunView, job: JobView, names: Mapping[str, str]) -> str:
-    """Describe a job. The text stays the same until the job ends, because each change costs a write."""
+    """Describe a job. The text changes only if the job ends or is blocked, because each change costs a write."""
     if job.status not in STATES:
+        if job.is_protected and job.reason.startswith(QUORUM_WAIT):
+            return _describe(job.reason, "status", run)
         if job.environments:
             return _describe(f"pending; starts after an approval for {', '.join(job.environments)}", "status", run)
         return _describe("pending", "status", run)

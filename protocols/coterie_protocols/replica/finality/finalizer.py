@@ -61,6 +61,10 @@ class Finalizer:
         self._rounds.boot_ms = self.selection.boot_ms = boot_ms
 
     @property
+    def is_synced(self) -> bool:
+        return self._recovery.is_synced
+
+    @property
     def awaits_sync(self) -> bool:
         """Whether this peer was restored and has not heard from another member since. The voters may have changed."""
         is_unsynced = not self._recovery.is_synced and len(self._state.members) > 1

@@ -1,6 +1,6 @@
 """Selects the members that should vote, and replaces voters that can no longer form a quorum."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
@@ -15,6 +15,8 @@ from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
 
 DEFAULT_VOTERS_MAX: Final = 5
+AUTOMATIC_SERVERS_MIN: Final = 3
+"""The number of servers that become the voters unless an admin has named others. Fewer do not survive any failure."""
 REPLACEMENT_DELAY_S: Final = 3.0
 """How long an admin waits for other events before it replaces voters that were removed."""
 FORCED_GAP_MIN: Final = 1_000_000
@@ -48,6 +50,39 @@ class VoterSelection:
     def _is_eligible(self, peer: PeerId) -> bool:
         return self.scheduler.state.authority.has_role(peer, "work") and not self.versions.is_outdated(peer)
 
+    def list_servers(self) -> tuple[PeerId, ...]:
+        """Return the servers that should vote if the servers do. Named voters keep their order."""
+        state = self.scheduler.state
+        peers = dict.fromkeys((*state.sequence.get_named_voters(state.authority), *state.authority.ranking))
+        return tuple(peer for peer in peers if state.authority.has_role(peer, "server"))[:VOTERS_MAX]
+
+    def follows_servers(self) -> bool:
+        """Return whether the voters change with the servers."""
+        state, requested = self.scheduler.state, self._get_requested_choice()
+        if requested is not None and requested.named:
+            return requested.follows_servers
+        has_followed = bool(state.sequence.get_named_voters(state.authority))
+        return has_followed or len(self.list_servers()) >= AUTOMATIC_SERVERS_MIN
+
+    def _get_requested_choice(self) -> SetVoters | None:
+        state = self.scheduler.state
+        return next((op for op in state.sequence.list_choices(state.authority) if not op.is_automatic), None)
+
+    def build_automatic_choice(self) -> list[SetVoters]:
+        """Name the servers, or restore an admin's choice that an automatic one has overtaken without knowing of it.
+
+        The result depends only on the clock, so admins cannot undo each other's choices forever.
+        """
+        state, requested = self.scheduler.state, self._get_requested_choice()
+        named = state.sequence.get_named_voters(state.authority)
+        if self.follows_servers():
+            wanted = self.list_servers()
+        elif requested and requested.named and not state.sequence.list_choices(state.authority)[0].forced_position:
+            wanted = requested.voters
+        else:
+            return []
+        return [] if wanted == named else [SetVoters(wanted or named, bool(wanted), is_automatic=True)]
+
     def build_change(self, current: Epoch) -> VoterChange | None:
         """Return the change that the current voters should decide, if any."""
         if self.promises.has_forgotten:
@@ -69,7 +104,8 @@ class VoterSelection:
         if now.monotonic < self.replace_at:
             return []
         self.replace_at = float("inf")
-        return [self._force(desired, bool(state.sequence.get_named_voters(authority)), now)]
+        forced = self._force(desired, bool(state.sequence.get_named_voters(authority)), now)
+        return [replace(forced, is_automatic=True)]
 
     def build_choice(self, request: VotersChosen, now: Instant) -> SetVoters:
         """Return the op for an admin's request. Raise UserError if the request cannot be granted."""
@@ -79,12 +115,13 @@ class VoterSelection:
             raise UserError(
                 "no machine can vote: none has the work role and runs this release", "see: coterie peer list"
             )
+        follows_servers = bool(request.voters) and set(request.voters) == set(self.list_servers())
         if not request.force:
-            return SetVoters(voters, bool(request.voters))
+            return SetVoters(voters, bool(request.voters), follows_servers=follows_servers)
         if not self.scheduler.quorum.has_quorum(voters):
             names = ", ".join(self.scheduler.get_name(peer) for peer in voters)
             raise TryLater(f"too few of {names} are online to form a quorum", "name only machines that are online")
-        return self._force(voters, bool(request.voters), now)
+        return replace(self._force(voters, bool(request.voters), now), follows_servers=follows_servers)
 
     def _check(self, request: VotersChosen) -> None:
         authority, quorum = self.scheduler.state.authority, self.scheduler.quorum

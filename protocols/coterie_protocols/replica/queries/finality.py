@@ -1,7 +1,7 @@
 """Queries about final results, protected tasks and the voters."""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, VOTERS_MAX
 from coterie_protocols.consensus.paxos import is_quorum
@@ -12,6 +12,8 @@ from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
+
+QUORUM_WAIT: Final = "waiting for a quorum"
 
 Finality = Literal["unsupported", "pending", "provisional", "final"]
 """`unsupported`: the run follows the older rules, and never becomes final. `pending`: the run has not ended."""
@@ -72,7 +74,8 @@ class FinalityQueries:
         if not is_waiting or not is_held or run.get_grant(task, authority) is not None:
             return ""
         if missing := self.get_missing_voters(run):
-            return f"waiting for a quorum; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"
+            outlook = ", and starts when the voters return" if task in run.protected_tasks else ""
+            return f"{QUORUM_WAIT}{outlook}; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"
         if view.ready:
             return ""
         return "waiting for the voters to confirm that no other protected job of its group or environment is running"
@@ -132,6 +135,21 @@ class FinalityQueries:
         """Whether an admin has named the voters."""
         state = self._scheduler.state
         return bool(state.sequence.get_named_voters(state.authority))
+
+    @property
+    def servers(self) -> tuple[PeerId, ...]:
+        """The servers, in the order in which they would vote."""
+        return self._finalizer.selection.list_servers()
+
+    @property
+    def follows_servers(self) -> bool:
+        """Whether an admin's machine names the servers as the voters whenever they change."""
+        return self._finalizer.selection.follows_servers()
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether this peer has had all events of another one at some time since it started."""
+        return self._finalizer.is_synced
 
     def is_reachable(self, voter: PeerId) -> bool:
         return self._scheduler.quorum.is_reachable(voter)

@@ -74,6 +74,10 @@ class MemberQueries(Mapping[PeerId, Member]):
         """The members that must be upgraded before new runs can become final."""
         return self._versions.find_outdated()
 
+    def get_version(self, peer: PeerId) -> int:
+        """Return the protocol version of a member, even if it is offline."""
+        return self._versions.get_version(peer)
+
     def find_older_than(self, version: int) -> list[PeerId]:
         """Return the members that do not support a protocol version, including those that are offline."""
         return self._versions.find_outdated(version)
@@ -94,6 +98,10 @@ class MemberQueries(Mapping[PeerId, Member]):
         """Return the members that may act in at least one of the roles."""
         return [peer for peer in self if any(self.may(peer, role) for role in roles)]
 
+    def find_invited_servers(self) -> list[PeerId]:
+        """Return the members that become servers when an admin is next online."""
+        return self._state.authority.find_invited_servers()
+
     def get_name(self, peer: PeerId) -> str:
         """Return the latest known name of a current or former member."""
         return self._scheduler.get_name(peer)
@@ -110,7 +118,7 @@ class MemberQueries(Mapping[PeerId, Member]):
     def get_invited_labels(self, peer: PeerId) -> tuple[str, ...]:
         """Return the labels that a member received with its invitation."""
         entry = self._credentials.get_entry(peer).ops[0]
-        return entry.certificate.labels if isinstance(entry, Join) else ()
+        return entry.certificate.offered_labels if isinstance(entry, Join) else ()
 
     def is_alive(self, peer: PeerId) -> bool:
         """Return whether the failure detector considers a remote peer alive, connected or not."""

@@ -96,7 +96,7 @@ function RunHeader({ run, row, getPeerName }) {
     ${run.duplicate_of
       ? html`<p>This run is a duplicate. The run that counts for the same event is <a href=${buildJobPath(run.duplicate_of)}><code>${shortenRunId(run.duplicate_of)}</code></a>.</p>`
       : null}
-    ${[row?.obsolete_reason, run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class="quiet-text">${note}</p>`)}`;
+    ${[row?.obsolete_reason, run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class=${note.startsWith("waiting for a quorum") ? "" : "quiet-text"}>${note}</p>`)}`;
 }
 
 /** The value of the only prop, as a link to the runs that have the same value. */

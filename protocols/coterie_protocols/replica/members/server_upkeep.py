@@ -1,0 +1,77 @@
+"""Acts for an admin without being asked: completes invitations of servers, and names the servers as the voters."""
+
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final
+
+from coterie_protocols.clock.ops import SERVER_ROLES
+from coterie_protocols.replica.finality.voter_selection import VoterSelection
+from coterie_protocols.replica.members.member_requests import MemberRequests
+from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.scheduling.finality.confirmations import CONFIRMATION_WAIT_S
+from coterie_protocols.sync.messages import SERVERS_VERSION
+from coterie_protocols.sync.sync import StartupRecovery
+
+SETTLE_S: Final = 2.0
+"""How long the highest-ranking online admin waits for other events before it acts."""
+TAKEOVER_S: Final = 10.0
+"""How much longer an admin waits for each online admin that outranks it."""
+
+
+@dataclass(slots=True)
+class ServerUpkeep:
+    """Writes the ops that are due, but only from a current view: they compete with what admins ask for."""
+
+    requests: MemberRequests
+    selection: VoterSelection
+    recovery: StartupRecovery
+    deadline: float = field(default=inf, init=False)
+    _since: float = field(default=inf, init=False)
+    _idle_for: object = field(default=None, init=False)
+
+    def write_when_due(self, reaction: Reaction) -> None:
+        now, state, event_log = reaction.now.monotonic, self.requests.state, self.requests.event_log
+        if not (self._may_act() and self._has_work()):
+            self._since = self.deadline = inf
+            return
+        self._since = min(self._since, now)
+        resumed_at = self.selection.scheduler.confirmations.get_resume_time(now)
+        self.deadline = max(self._since + SETTLE_S, resumed_at + CONFIRMATION_WAIT_S) + TAKEOVER_S * self._get_rank()
+        if now < self.deadline:
+            return
+        self._since = self.deadline = inf
+        for member in state.authority.find_invited_servers():
+            op = self.requests.build_role_op(member, SERVER_ROLES)
+            event_log.write((op,), reaction, required_parents=() if op.last is None else (op.last,))
+        event_log.write(self.selection.build_automatic_choice(), reaction)
+
+    def _may_act(self) -> bool:
+        requests, authority = self.requests, self.requests.state.authority
+        return (
+            authority.has_role(requests.me, "admin")
+            and self.selection.versions.version >= SERVERS_VERSION
+            and authority.rules_from is not None
+            and self.recovery.is_synced
+            and requests.clock.partial_snapshot is None
+            and not self.selection.scheduler.candidates.has_duplicate
+            and requests.presence.has_connected(authority.members)
+        )
+
+    def _has_work(self) -> bool:
+        state = self.requests.state
+        epochs = state.sequence.get_epochs(state.authority)  # a new object after each change of roles or voters
+        if epochs is self._idle_for:
+            return False
+        if state.authority.find_invited_servers() or self.selection.build_automatic_choice():
+            return True
+        self._idle_for = epochs
+        return False
+
+    def _get_rank(self) -> int:
+        authority, versions = self.requests.state.authority, self.selection.versions
+        return sum(
+            authority.has_role(peer, "admin")
+            and self.requests.presence.is_alive(peer)
+            and not versions.is_outdated(peer, SERVERS_VERSION)
+            for peer in authority.ranking[: authority.ranking.index(self.requests.me)]
+        )
