@@ -21,7 +21,7 @@ from coterie.actions.sandbox.isolation.isolation import Confinement
 from coterie.system.wall_clock import unix_ms
 from support.container_engine import IMAGE, build_image_archive, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
-from support.job_engine import NEEDS_JOB_ENGINE, TIMEOUT_S, make_harness, run, set_git_metadata
+from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, TIMEOUT_S, make_harness, run, set_git_metadata
 from support.ordinary_user import NOBODY, run_as_ordinary_user
 from support.runner_harness import make_single_job_workflow
 
@@ -373,3 +373,18 @@ def test_the_dry_run_predicts_whether_steps_can_use_docker(tmp_path: Path, level
     command = [sys.executable, "-m", "coterie.cli", "run", "ci.yml", "--dry-run", "--isolation", level]
     result = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert ("steps have no container engine" in result.stdout) == expected, result.stdout
+
+
+async def test_the_engine_sees_cgroup_v2_and_accepts_limits(tmp_path: Path) -> None:
+    steps = f"""
+- run: |
+    {SAVE_BUSYBOX}
+    tar -cC /tmp/root . | docker import - app
+    podman info --format 'cgroups={{{{.Host.CgroupsVersion}}}}'
+    docker run --rm --memory 64m --cpus 1 --pids-limit 100 app echo limited
+    docker run --rm --privileged app echo privileged
+    docker run --rm --cgroupns host app echo shared
+"""
+    harness = make_harness(tmp_path / "runner")
+    assert (await run(harness, steps)).status == "success", harness.log.text
+    assert {"cgroups=v2", "limited", "privileged", "shared"} <= set(harness.log.lines)

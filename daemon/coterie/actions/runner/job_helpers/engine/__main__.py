@@ -31,10 +31,12 @@ from coterie.actions.runner.job_helpers.engine.removal_waits import RemovalWaits
 from coterie.actions.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
 from coterie.actions.sandbox.processes.overlayfs import create_overlay
 from coterie.actions.sandbox.processes.system_calls import (
+    CLONE_NEWCGROUP,
     CLONE_NEWNS,
     MS_NODEV,
     MS_NOSUID,
     MS_PRIVATE,
+    MS_RDONLY,
     MS_REC,
     die_with_parent,
     mount,
@@ -118,7 +120,7 @@ def main() -> None:
 def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[str, str]:
     """Write Podman's settings to a new file system on `runtime_dir`, and return the variables that select them."""
     mount("tmpfs", str(runtime_dir), MS_NOSUID | MS_NODEV, "mode=700")
-    mount("tmpfs", _CGROUP_DIR, MS_NOSUID | MS_NODEV, "size=1m")  # the job's own limits apply to its containers
+    _mount_cgroups()
     has_pasta = shutil.which("pasta") is not None
     settings: _Tables = {
         "containers": {
@@ -169,6 +171,16 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
         "_CONTAINERS_ROOTLESS_UID": _ANY_ORDINARY_USER,
         "_CONTAINERS_ROOTLESS_GID": _ANY_ORDINARY_USER,
     }
+
+
+def _mount_cgroups() -> None:
+    """Show the job's cgroup as a read-only cgroup v2 hierarchy, without which Podman 6 does not start.
+
+    Containers get no cgroups of their own, so the job's limits apply to them.
+    """
+    unshare(CLONE_NEWCGROUP)
+    mount("tmpfs", _CGROUP_DIR, MS_NOSUID | MS_NODEV, "size=1m")  # a file system cannot be mounted directly on itself
+    mount("cgroup2", _CGROUP_DIR, MS_RDONLY | MS_NOSUID | MS_NODEV)
 
 
 def _select_driver(storage: str) -> str:

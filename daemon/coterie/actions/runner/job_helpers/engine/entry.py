@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
-from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNS, CLONE_NEWUSER, enter_namespace
+from coterie.actions.sandbox.processes.system_calls import CLONE_NEWCGROUP, CLONE_NEWNS, CLONE_NEWUSER, enter_namespace
 
 START_S_MAX: Final = 120.0
 JOB_ADDRESS: Final = "10.0.2.2"
@@ -36,7 +36,7 @@ def enter_engine() -> tuple[str, dict[str, str]]:
         connection.sendall(b"GET /_ping HTTP/1.0\r\n\r\n")
         connection.recv(1)
     entry, directory = json.loads(Path(ENTRY_FILE).read_bytes()), os.getcwd()
-    for name, kind in (("user", CLONE_NEWUSER), ("mnt", CLONE_NEWNS)):
+    for name, kind in (("user", CLONE_NEWUSER), ("mnt", CLONE_NEWNS), ("cgroup", CLONE_NEWCGROUP)):
         namespace = os.open(f"/proc/{entry['pid']}/ns/{name}", os.O_RDONLY | os.O_CLOEXEC)
         if not os.path.samestat(os.fstat(namespace), os.stat(f"/proc/self/ns/{name}")):
             enter_namespace(namespace, kind)
