@@ -131,8 +131,8 @@ async def _run(
             if isinstance(strict, StrictUnavailable):
                 log.info("jobs from forks and Dependabot are declined", reason=strict.reason, remedy=strict.remedy)
             isolation_status = build_isolation_view(isolation, strict, settings.slots)
-            if isolation_status.problem:
-                log.warning(isolation_status.problem, remedy=isolation_status.remedy)
+            if warning := isolation_status.problem or isolation_status.loss:
+                log.warning(warning, remedy=isolation_status.remedy)
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
             machine = MachineProfile(membership, isolation, labels, strict)

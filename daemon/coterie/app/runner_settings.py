@@ -124,8 +124,10 @@ def build_isolation_view(
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
     if isolation.accepts_jobs and isinstance(strict, StrictUnavailable):
         meaning += f"{UNTRUSTED_DECLINED}, because {strict.reason} (fix: {strict.remedy})"
-    problem = isolation.problem if slots else ""
-    return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.remedy)
+    problem, loss = (isolation.problem, isolation.loss) if slots else ("", "")
+    if loss and isinstance(strict, StrictUnavailable):
+        loss += UNTRUSTED_DECLINED
+    return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.remedy, loss)
 
 
 def list_local_toolchains() -> list[str]:

@@ -307,7 +307,8 @@ class IsolationView:
     """The isolation level of jobs. `level` is `none` if no job may run.
 
     `refused` gives the reason why each stronger level is unavailable. `problem` and `remedy` are messages for the
-    machine's owner; `problem` is empty if the level satisfies the settings.
+    machine's owner; `problem` is empty if the level satisfies the settings. `loss` says what jobs lose if it does, but
+    is weaker than the best sandbox.
     """
 
     level: Literal["bwrap", "landlock", "host", "none"]
@@ -315,6 +316,7 @@ class IsolationView:
     refused: Mapping[str, str]
     problem: str
     remedy: str
+    loss: str = ""
 
 
 @dataclass(frozen=True, slots=True)

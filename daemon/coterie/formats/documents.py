@@ -14,6 +14,7 @@ class IsolationDocument(TypedDict):
     refused: dict[str, str]
     problem: str
     remedy: str
+    loss: NotRequired[str]
 
 
 class KeptDocument(TypedDict):

@@ -34,6 +34,7 @@ from coterie.app.install.systemd import Systemd
 from coterie.app.install.unit_files import find_units_dir
 from coterie.settings.settings_file import read_settings_file
 from coterie.system.locations import UNIT_NAME
+from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
 
 ProgressCallback = Callable[[str], None]
@@ -118,7 +119,8 @@ def _require_podman(paths: ServicePaths) -> None:
         )
     for name in ("podman", "newuidmap"):
         if shutil.which(name) is None:
-            raise NotFound(f"`{name}` is not installed", "install it: sudo apt install podman uidmap iptables")
+            command = format_package_command("podman", "uidmap", "iptables")
+            raise NotFound(f"`{name}` is not installed", f"install it: sudo {command}")
 
 
 def _install_program(paths: ServicePaths, report: ProgressCallback) -> Path:

@@ -22,6 +22,7 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.runs.run_machine import RunMachine
 from coterie.actions.runner.runs.workflow_instance import MatrixJob
 from coterie.actions.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
+from coterie.actions.sandbox.isolation.isolation import RESTART_ADVICE
 from coterie.actions.sandbox.isolation.job_processes import Grace
 from coterie.actions.sandbox.isolation.probe_cache import ProbeCache
 from coterie.actions.sandbox.processes.process_calls import spawn_session
@@ -124,7 +125,10 @@ async def _execute(
             nursery.start_soon(_handle_signals, running, nursery.cancel_scope)
             if debugger is not None:
                 nursery.start_soon(debugger.offer_jobs)
-            labels.sandbox_labels = (await jobs.find_isolation()).labels
+            isolation = await jobs.find_isolation()
+            labels.sandbox_labels = isolation.labels
+            if warning := isolation.problem or isolation.loss:
+                on_warning(f"warning: {warning}\nfix: {isolation.remedy.replace(RESTART_ADVICE, '')}")
             await jobs.prepare_supervisor()
             await running.run()
             nursery.cancel_scope.cancel()

@@ -37,12 +37,18 @@ def start_in_background(config: Path | None, overrides: Mapping[str, object], lo
     pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
     print_message(f"started the daemon as process {pid}; its log is {log_file}")
     try:
-        _wait_for_status(client, pid, ADMISSION_TIMEOUT_S)
+        warn_about_isolation(_wait_for_status(client, pid, ADMISSION_TIMEOUT_S))
     except TryLater as error:  # the daemon keeps trying to reach a member
         print_message(f"warning: {error.message}\nhint: {error.hint}")
     except UserError:  # it has exited, for example because its invitation was rejected
         raise read_start_failure(log_file, start_offset) from None
     print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
+
+
+def warn_about_isolation(status: StatusDocument) -> None:
+    """Say what jobs lose if a daemon that has just started has less than the best sandbox."""
+    if (isolation := status.get("isolation")) and (warning := isolation["problem"] or isolation.get("loss")):
+        print_message(f"warning: {warning}\nfix: {isolation['remedy']}")
 
 
 def _format_options(overrides: Mapping[str, object]) -> Iterator[str]:

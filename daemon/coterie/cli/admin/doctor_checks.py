@@ -32,6 +32,7 @@ from coterie.settings.settings import Settings, load_settings
 from coterie.settings.settings_file import read_network_key
 from coterie.settings.suspicious_values import find_suspicious_values
 from coterie.system.locations import get_default_data_dir
+from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 
 OPEN_FILES_WARN = 4096
@@ -177,9 +178,9 @@ def _check_open_files() -> Check:
 def _check_tools() -> Iterator[Check]:
     for tool, fix in (
         ("sh", "install a POSIX shell"),
-        ("bash", "apt install bash (the default shell for steps)"),
-        ("python3", "apt install python3 (needed for `shell: python`)"),
-        ("git", "apt install git (needed to list the files of a source tree)"),
+        ("bash", f"{format_package_command('bash')} (the default shell for steps)"),
+        ("python3", f"{format_package_command('python3')} (needed for `shell: python`)"),
+        ("git", f"{format_package_command('git')} (needed to list the files of a source tree)"),
     ):
         path = shutil.which(tool)
         level: Literal["ok", "warn", "fail"] = "ok" if path else ("fail" if tool in ("sh", "bash") else "warn")

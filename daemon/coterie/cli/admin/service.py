@@ -4,6 +4,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -65,6 +66,8 @@ def install(
         paths, InstallOptions(token, name, later, containers, gpus), _make_action_reporter(actions, as_json)
     )
     steps = list_next_steps(paths, membership)
+    if membership is not None:
+        _warn_about_isolation(paths)
     if as_json:
         print_json({"schema": "coterie.service-change/1", "done": actions, "next": [command for command, _ in steps]})
         return
@@ -107,6 +110,16 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
     else:
         print_fields(report)
     context.exit(0 if report["state"] == "active" else EXIT_NOT_RUNNING)
+
+
+def _warn_about_isolation(paths: "ServicePaths") -> None:
+    from coterie.cli.admin.detach import warn_about_isolation
+    from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
+    from coterie.settings.settings import load_settings
+
+    # Without systemd, or before its admission, the daemon has no status. It warns in its log when it starts.
+    with suppress(DaemonNotRunning, RequestRejected):
+        warn_about_isolation(Client(load_settings(paths.settings).socket).status())
 
 
 def _get_service_paths(user: bool) -> "ServicePaths":

@@ -123,9 +123,9 @@ def _format_recovery(status: StatusDocument) -> str:
 def _format_isolation(isolation: IsolationDocument | None) -> dict[str, str]:
     if isolation is None:  # older daemons do not report it
         return {}
-    if not isolation["problem"]:
+    if not (warning := isolation["problem"] or isolation.get("loss")):
         return {"isolation": isolation["level"]}
-    return {"isolation": f"{isolation['level']}: {isolation['problem']}", "fix": isolation["remedy"]}
+    return {"isolation": f"{isolation['level']}: {warning}", "fix": isolation["remedy"]}
 
 
 def _format_member_usage(members: Sequence[KeptDocument], bytes_max: int) -> str:

@@ -323,6 +323,21 @@ async def test_auto_falls_back_and_logs_the_reason(tmp_path: Path, monkeypatch: 
     harness = make_harness(tmp_path, "auto")
     await run_script(harness, "true")
     assert any(line.startswith("Isolation: landlock; bwrap is not available: ") for line in harness.log.lines)
+    assert any(line.startswith("Weaker sandbox: jobs cannot install") and "Fix: " in line for line in harness.log.lines)
+
+
+@pytest.mark.parametrize(
+    ("level", "network", "is_reported"), [("auto", True, True), ("auto", "shared", False), ("bwrap", True, False)]
+)
+async def test_a_missing_private_network_is_reported_unless_it_was_chosen(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: str, network: object, is_reported: bool
+) -> None:
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation.find_system_program", lambda *_: "")
+    monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation.TUN_DEVICE", "/dev/null")
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": "fedora"})
+    async with make_harness(tmp_path, level, network=network).jobs.prepare() as isolation:
+        assert ("no private network" in isolation.loss) == is_reported
+        assert isolation.remedy.startswith("dnf install slirp4netns nftables; then restart") == is_reported
 
 
 @pytest.fixture

@@ -29,6 +29,7 @@ from coterie.actions.sandbox.isolation.job_processes import (
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE
 from coterie.actions.sandbox.processes.process_calls import open_memfd
 from coterie.system.locations import shorten_socket_path
+from coterie.system.packages import format_package_command
 
 STARTS_MAX: Final = 3
 STOPPED_PREFIX: Final = "##[warning]The job's container engine stopped: "
@@ -64,18 +65,19 @@ def find_job_engine(confinement: Confinement, search_path: str) -> str:
     programs = {name: find_system_program(name, search_path) for name in _PACKAGES}
     programs |= {name: find_system_program(name, ":".join(HELPER_DIRS)) for name in _NETWORK_HELPERS}
     if missing := [name for name, path in programs.items() if not path]:
-        raise NoEngine(f"apt install {' '.join(missing)}")
+        raise NoEngine(format_package_command(*missing))
     if not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
         raise NoEngine(f"give Coterie's user access to {TUN_DEVICE}")
     if confinement.subordinate:
         return programs["podman"]
     if os.geteuid() != 0:
         raise NoEngine(
-            "give Coterie's user subordinate IDs (`apt install uidmap`; see subuid(5)), or for the system service, run "
-            "`sudo coterie service install --containers`"
+            f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5)), or for the "
+            "system service, run `sudo coterie service install --containers`"
         )
     if confinement.network and confinement.slirp_program is None:
-        raise NoEngine("give jobs a private network: `apt install nftables`, and do not set `job_network: shared`")
+        command = format_package_command("nftables")
+        raise NoEngine(f"give jobs a private network: `{command}`, and do not set `job_network: shared`")
     raise NoEngine("use Linux 5.19 or later, with ext4, XFS or Btrfs for the system and the data directory")
 
 

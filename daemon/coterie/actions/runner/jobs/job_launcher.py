@@ -120,6 +120,8 @@ class JobLauncher:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
+        elif isolation.loss:
+            log.handle_line(f"Weaker sandbox: {isolation.loss}. Fix: {isolation.remedy}")
         workspace, masker, trace = request.config.workspace, request.config.masker, request.config.trace
         store = GuardedArtifactStore(request.store, masker, request.cache_access, request.debugger, trace)
         confinement = replace(

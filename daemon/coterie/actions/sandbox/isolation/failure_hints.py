@@ -3,12 +3,13 @@
 from collections.abc import Mapping
 from typing import Final
 
-from coterie.actions.sandbox.isolation.isolation import Confinement
+from coterie.actions.sandbox.isolation.isolation import NETWORK_PACKAGES, Confinement
+from coterie.system.packages import format_package_command
 
 _PORT_ERRORS: Final = ("already in use", "EADDRINUSE", "port is already allocated")
 _PORT_HINT: Final = (
     "If another job or program on this machine is using the port, give each job a private network: "
-    "`apt install slirp4netns nftables`, and use `isolation: bwrap` with `job_network: true`."
+    "`{}`, and use `isolation: bwrap` with `job_network: true`."
 )
 _MOVED_SCRIPT_ERRORS: Final = ("bad interpreter", "cannot execute: required file not found")
 _MOVED_SCRIPT_HINT: Final = (
@@ -33,7 +34,7 @@ def build_failure_hints(confinement: Confinement, engine_remedy: str = "") -> Ma
     """
     hints: dict[str, str] = {}
     if confinement.network and confinement.slirp_program is None:
-        hints |= dict.fromkeys(_PORT_ERRORS, _PORT_HINT)
+        hints |= dict.fromkeys(_PORT_ERRORS, _PORT_HINT.format(format_package_command(*NETWORK_PACKAGES)))
     if confinement.level != "bwrap":
         hints |= dict.fromkeys(_MOVED_SCRIPT_ERRORS, _MOVED_SCRIPT_HINT)
     if confinement.is_strict:

@@ -21,6 +21,7 @@ from coterie.actions.sandbox.processes.landlock import can_scope_abstract_socket
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
+from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import OFFLINE_LABEL
 
@@ -40,6 +41,7 @@ True is a private network that also reaches the host's loopback interface, or el
 FIREWALL_PROGRAM: Final = "nft"
 SLIRP_PROGRAM: Final = "slirp4netns"
 """The program that connects a job's private network to the outside. Its package has the same name."""
+NETWORK_PACKAGES: Final = (SLIRP_PROGRAM, "nftables")
 PYTHON_PARTS: Final = ("bin", "include", "lib", "lib64", "pyvenv.cfg")
 """The entries of its prefix that Python needs."""
 _NETWORK_FIELDS: Final = ("slirp_program", "firewall_program", "reachable", "divert_program")
@@ -58,6 +60,7 @@ _SYSCTLS: Final = (
 )
 """Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
 NAMESPACE_SYSCTLS: Final = tuple(switch for switch, _, _ in _SYSCTLS)
+RESTART_ADVICE: Final = "; then restart the daemon"
 _TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the system service: sudo coterie service install)"
 _FALLBACK_HINT: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
 
@@ -211,6 +214,8 @@ class Isolation:
     rejected: Mapping[Level, str] = field(default_factory=dict[Level, str])
     requested: RequestedLevel = "host"
     accepts_jobs: bool = True
+    network_remedy: str = ""
+    """How to give jobs the private network that `job_network: true` prefers, if they have none at `bwrap`."""
 
     @property
     def level(self) -> Level:
@@ -240,15 +245,27 @@ class Isolation:
         return ""
 
     @property
-    def remedy(self) -> str:
-        """A hint that explains how to fix `problem` or enable a stronger level."""
-        if not self.rejected:
+    def loss(self) -> str:
+        """What jobs lose because their sandbox is weaker than the best one. Empty if the level was chosen explicitly."""
+        if self.problem or self.requested not in ("auto", "walled"):
             return ""
+        if self.level == "landlock":
+            return (
+                "jobs cannot install packages or have a container engine of their own, see this machine's processes, "
+                f"and share its ports, because `bwrap` is not available ({self.rejected.get('bwrap')})"
+            )
+        return "jobs have no private network, so they share this machine's ports" if self.network_remedy else ""
+
+    @property
+    def remedy(self) -> str:
+        """A hint that explains how to fix `problem` or `loss`."""
+        if not self.rejected:
+            return f"{self.network_remedy}{RESTART_ADVICE}. Or set `job_network: shared`" if self.loss else ""
         fallback = "have the permissions of the daemon's user: `isolation: host`"
         if self.confinement.requires_private_network:
             fallback = "share the host's network: `job_network: true`"
         alternative = f". Or accept that jobs {fallback}" if self.problem else ""
-        return f"{format_slirp_hint(self.confinement.slirp_program)}; then restart the daemon{alternative}"
+        return f"{format_slirp_hint(self.confinement.slirp_program)}{RESTART_ADVICE}{alternative}"
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -377,6 +394,15 @@ def _select_network_programs(settings: IsolationSettings, search_path: str) -> t
     return (slirp, nft) if slirp and nft else (None, None)
 
 
+def find_network_remedy(settings: IsolationSettings, confinement: Confinement, wanted: Confinement) -> str:
+    """Return `Isolation.network_remedy` for the `confinement` that works, which was derived from `wanted`."""
+    if settings.network is not True or confinement.level != "bwrap" or confinement.slirp_program:
+        return ""
+    if not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
+        return _TUN_HINT
+    return _FALLBACK_HINT if wanted.slirp_program else format_package_command(*NETWORK_PACKAGES)
+
+
 def find_system_program(name: str, search_path: str) -> str:
     """Return the path of a program, which may be missing from an ordinary user's PATH, or an empty string."""
     return shutil.which(name, path=f"{search_path}:/usr/sbin:/sbin") or ""
@@ -440,7 +466,7 @@ def format_slirp_hint(slirp_program: str | None) -> str:
     `slirp_program` is the value of `Confinement.slirp_program`.
     """
     if slirp_program == "":
-        return "apt install slirp4netns"
+        return format_package_command(SLIRP_PROGRAM)
     return " and ".join(_suggest_sysctl_commands(Path("/proc/sys"))) or (
         f"{_TUN_HINT}, or {_FALLBACK_HINT}" if slirp_program else _FALLBACK_HINT
     )

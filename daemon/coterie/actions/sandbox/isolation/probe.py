@@ -19,6 +19,7 @@ from coterie.actions.sandbox.isolation.isolation import (
     Level,
     NotConfined,
     ResourceLimits,
+    find_network_remedy,
     format_slirp_hint,
     list_candidate_levels,
 )
@@ -58,16 +59,20 @@ async def find_isolation(
     async def probe(candidate: Confinement) -> str | None:
         return await probe_isolation(Isolation(candidate), supervisors, work_dir)
 
+    def select(candidate: Confinement) -> Isolation:
+        remedy = find_network_remedy(settings, candidate, confinement)
+        return Isolation(candidate, rejected, settings.level, network_remedy=remedy)
+
     for level in list_candidate_levels(settings.level):
         best, *others = candidates = _list_candidates(replace(confinement if level == "bwrap" else plain, level=level))
         if probe_cache is not None and not rejected and (cached := probe_cache.take(*candidates)):
-            return Isolation(cached, rejected, settings.level)
+            return select(cached)
         if (reason := await probe(best)) is None:
-            return Isolation(best, rejected, settings.level)
+            return select(best)
         if others and (reason := await probe(others[-1])) is None:
             for candidate in others:
                 if candidate == others[-1] or await probe(candidate) is None:
-                    return Isolation(candidate, rejected, settings.level)
+                    return select(candidate)
         rejected[level] = reason or ""
     confinement = plain
     if settings.level == "walled":

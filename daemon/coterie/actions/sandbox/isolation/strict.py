@@ -9,6 +9,7 @@ from typing import Final
 
 from coterie.actions.sandbox.isolation.isolation import (
     FIREWALL_PROGRAM,
+    NETWORK_PACKAGES,
     PYTHON_PARTS,
     Confinement,
     Isolation,
@@ -32,6 +33,7 @@ from coterie.actions.sandbox.isolation.toolchains import (
 )
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE
 from coterie.actions.sandbox.processes.masking import PROGRAM_DIRS
+from coterie.system.packages import format_package_command
 from coterie_protocols.policy import SandboxGap
 
 UNTRUSTED_DECLINED: Final = "; jobs from forks and Dependabot are declined"
@@ -74,7 +76,8 @@ async def find_strict_isolation(
     settings = replace(settings, level="bwrap", shown=strict.shown, network="own" if settings.network else False)
     confinement = build_strict_confinement(settings, work_dir, env)
     if confinement.slirp_program == "" or confinement.firewall_program == "":
-        return StrictUnavailable("packages", "slirp4netns or nft is not installed", "apt install slirp4netns nftables")
+        remedy = format_package_command(*NETWORK_PACKAGES)
+        return StrictUnavailable("packages", "slirp4netns or nft is not installed", remedy)
     if confinement.network and not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
         remedy = f"give the daemon access to {TUN_DEVICE} (for the system service: sudo coterie service install)"
         return StrictUnavailable("tun", f"the daemon cannot open {TUN_DEVICE}", remedy)

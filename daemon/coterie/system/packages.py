@@ -1,0 +1,35 @@
+"""Formats the command that installs system packages on this machine's distribution."""
+
+import platform
+from collections.abc import Mapping
+from typing import Final
+
+_COMMANDS: Final = {
+    "debian": "apt install",
+    "fedora": "dnf install",
+    "suse": "zypper install",
+    "arch": "pacman -S",
+    "alpine": "apk add",
+    "nixos": "add to environment.systemPackages:",
+}
+"""By the `ID` or `ID_LIKE` of os-release(5)."""
+_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
+    "fedora": {"uidmap": "shadow-utils", "iptables": "iptables-nft"},
+    "suse": {"uidmap": "shadow"},
+    "arch": {"uidmap": "shadow", "python3": "python"},
+    "alpine": {"uidmap": "shadow-subids"},
+    "nixos": {"uidmap": "shadow"},
+}
+"""The packages whose names differ from Debian's."""
+
+
+def format_package_command(*packages: str) -> str:
+    """Return the command that installs packages, which are named as on Debian."""
+    try:
+        release = platform.freedesktop_os_release()
+    except OSError:
+        release = {}
+    names = (release.get("ID", ""), *release.get("ID_LIKE", "").split())
+    family = next((name for name in names if name in _COMMANDS), "")
+    command = _COMMANDS.get(family, "install the packages")
+    return " ".join((command, *(_NAMES.get(family, {}).get(package, package) for package in packages)))

@@ -1,0 +1,22 @@
+"""Tests the commands that hints give for installing packages."""
+
+import pytest
+
+from coterie.system.packages import format_package_command
+
+
+@pytest.mark.parametrize(
+    ("release", "expected"),
+    [
+        ({"ID": "ubuntu", "ID_LIKE": "debian"}, "apt install podman uidmap"),
+        ({"ID": "rocky", "ID_LIKE": "rhel centos fedora"}, "dnf install podman shadow-utils"),
+        ({"ID": "opensuse-tumbleweed", "ID_LIKE": "opensuse suse"}, "zypper install podman shadow"),
+        ({"ID": "arch"}, "pacman -S podman shadow"),
+        ({"ID": "linux"}, "install the packages podman uidmap"),
+    ],
+)
+def test_the_command_suits_the_distribution(
+    monkeypatch: pytest.MonkeyPatch, release: dict[str, str], expected: str
+) -> None:
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: release)
+    assert format_package_command("podman", "uidmap") == expected
