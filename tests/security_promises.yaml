@@ -1181,3 +1181,14 @@
       tests:
         - test_untrusted_input_in_a_script_is_reported_once_with_a_fix
         - test_scripts_of_called_workflows_are_checked
+
+- subject: Hosts
+  promises:
+    - promise: In a virtual machine, a sandboxed job cannot read the host's home directories in their usual locations.
+      tests:
+        - test_finds_windows_drives_with_homes_and_the_homes_of_a_mac
+        - test_the_search_path_of_windows_exposes_nothing
+    - promise: Coterie's AppArmor profile is attached only to launchers, each of which only one allowed user can execute.
+      tests:
+        - test_the_profile_is_attached_only_to_launchers
+        - test_only_an_allowed_user_can_execute_a_launcher

@@ -197,6 +197,7 @@ LOCAL_COMMANDS = frozenset(
         *(
             "github app",
             "restart",
+            "service allow-sandbox",
             "service install",
             "service status",
             "service uninstall",

@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 
 from coterie.actions.sandbox.processes.system_calls import detach_mount
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
+from coterie.system.apparmor import add_launcher
 from coterie.system.symlinks import locate, resolve_links
 
 SMALL_TREE_ENTRIES: Final = 300
@@ -82,7 +83,7 @@ def _remove_by_force(root: Path) -> None:
     if os.geteuid() == 0:
         _run("chattr", "-R", "-f", "-i", "-a", str(root))
     elif read_subordinate_ids():  # the job's other users may own some files
-        _run(sys.executable, "-I", "-S", "-c", _RECLAIM_SCRIPT, _SOURCE_ROOT, str(root))
+        _run(*add_launcher(sys.executable, "-I", "-S", "-c", _RECLAIM_SCRIPT, _SOURCE_ROOT, str(root)))
     _run("chmod", "-R", "u+rwX", "--", str(root))
     if error_output := _run("rm", "-rf", "--", str(root)):
         raise OSError(error_output.splitlines()[0])

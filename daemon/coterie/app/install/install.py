@@ -16,6 +16,7 @@ import coterie
 from coterie.app.data_directory import instance_lock
 from coterie.app.init_and_join import MEMBERSHIP_FILE, MembershipRecord, read_token
 from coterie.app.install import program
+from coterie.app.install.apparmor_profile import PROFILE_FILE, allow_sandbox, deny_sandbox
 from coterie.app.install.membership import (
     create_or_join,
     is_invitation_used,
@@ -33,6 +34,7 @@ from coterie.app.install.paths import (
 from coterie.app.install.systemd import Systemd
 from coterie.app.install.unit_files import find_units_dir
 from coterie.settings.settings_file import read_settings_file
+from coterie.system.apparmor import LAUNCHER_DIR, restricts_namespaces
 from coterie.system.locations import UNIT_NAME
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
@@ -94,6 +96,7 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
         if create_account():
             report(f"created user and group {paths.account}")
         create_home(paths.data_dir)
+        _allow_sandbox(paths.account, report)
     _write_settings(paths, report)
     _write_units(paths, command, options.containers, report)
     _configure_gpus(paths, options.gpus, report)
@@ -110,6 +113,14 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
     if systemd.is_running():
         _start(paths, command, systemd, report)
     return read_service_membership(paths)
+
+
+def _allow_sandbox(account: str, report: ProgressCallback) -> None:
+    try:
+        if restricts_namespaces() and allow_sandbox(account):
+            report(f"loaded {PROFILE_FILE}, which lets the user {account} create sandboxes")
+    except UserError as error:  # the service still works with a weaker sandbox, so the package must not fail to install
+        report(f"left AppArmor unchanged, so jobs get a weaker sandbox: {error.message}")
 
 
 def _require_podman(paths: ServicePaths) -> None:
@@ -215,7 +226,7 @@ def _get_last_change_time(paths: ServicePaths, command: Path) -> float:
     source = marker if marker.exists() else Path(str(coterie.__file__))
     return max(
         path.stat().st_ctime
-        for path in (source, paths.unit, paths.containers, paths.gpus, paths.settings)
+        for path in (source, paths.unit, paths.containers, paths.gpus, paths.settings, LAUNCHER_DIR)
         if path.exists()
     )
 
@@ -237,6 +248,9 @@ def uninstall(paths: ServicePaths, purge: bool, report: ProgressCallback) -> Non
         if systemd.is_running():
             systemd.call("daemon-reload")
         report(f"stopped the daemon and removed {paths.unit}")
+    with suppress(NotFound):  # the account may have been removed already
+        if paths.account is not None and deny_sandbox(paths.account):
+            report(f"removed the permission of the user {paths.account} to create sandboxes")
     if purge:
         shutil.rmtree(paths.data_dir, ignore_errors=True)
         paths.settings.unlink(missing_ok=True)

@@ -92,6 +92,35 @@ def uninstall(as_json: bool, user: bool, purge: bool) -> None:
         print_json({"schema": "coterie.service-change/1", "done": actions, "next": []})
 
 
+@service.command("allow-sandbox", epilog="Example:  sudo coterie service allow-sandbox $USER")
+@json_option
+@click.argument("user")
+@click.option("--remove", is_flag=True, help="Withdraw the permission.")
+def allow_sandbox(as_json: bool, user: str, remove: bool) -> None:
+    """Give USER's jobs the full sandbox on Ubuntu 24.04 and later.
+
+    Installs an AppArmor profile that lets USER create user namespaces through Coterie's launcher. Other users and
+    programs stay restricted. The system service does not need this command.
+    """
+    from coterie.app.install import apparmor_profile
+    from coterie.system.apparmor import restricts_namespaces
+
+    if os.geteuid() != 0:
+        command = shlex.join(["sudo", os.path.abspath(sys.argv[0]), *sys.argv[1:]])
+        raise NotAllowed("changing AppArmor's profiles requires root", f"run `{command}`")
+    actions: list[str] = []
+    report = _make_action_reporter(actions, as_json)
+    if remove:
+        report("removed the permission" if apparmor_profile.deny_sandbox(user) else "the user had no permission")
+    elif restricts_namespaces():
+        apparmor_profile.allow_sandbox(user)
+        report(f"loaded {apparmor_profile.PROFILE_FILE}; a daemon that is running needs a restart")
+    else:
+        report("nothing to do: AppArmor does not restrict user namespaces on this machine")
+    if as_json:
+        print_json({"schema": "coterie.service-change/1", "done": actions, "next": []})
+
+
 @service.command("status", epilog="Example:  coterie service status --json | jq .state")
 @json_option
 @user_option

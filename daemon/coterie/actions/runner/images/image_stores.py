@@ -32,6 +32,7 @@ from coterie.actions.runner.images.store_directories import (
     remove_directory,
 )
 from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.system.apparmor import add_launcher
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import unix_ms
 
@@ -92,8 +93,8 @@ class ImageStore:
 
     def build_engine(self, podman: str) -> Engine:
         """Return an engine that can modify this store."""
-        prefix = (*HELPER_COMMAND[1:], "store", podman, str(self.storage))
-        return Engine(HELPER_COMMAND[0], True, "", True, frozenset(), arguments=prefix)
+        program, *prefix = add_launcher(*HELPER_COMMAND, "store", podman, str(self.storage))
+        return Engine(program, True, "", True, frozenset(), arguments=tuple(prefix))
 
     async def repair(self, podman: str, write: Callable[[str], None]) -> None:
         """Remove the partial layer that an interrupted pull has left, which the engines of jobs would use.

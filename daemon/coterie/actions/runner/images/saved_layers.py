@@ -22,6 +22,7 @@ from coterie.actions.runner.containers.engine import decode_error
 from coterie.actions.runner.containers.job_engine import HELPER_COMMAND
 from coterie.actions.runner.images.layer_extraction import JobStorage, list_provided
 from coterie.actions.runner.images.store_directories import REMOVED_PREFIX, hash_name, lock_directory, remove_directory
+from coterie.system.apparmor import add_launcher
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import unix_ms
 
@@ -136,7 +137,7 @@ class SavedLayers:
 async def _measure(directory: Path) -> int:
     """Return the disk usage of a directory that has files of the job's other users."""
     with trio.move_on_after(MEASURE_S_MAX):
-        command = [*HELPER_COMMAND, "measure", str(directory)]
+        command = add_launcher(*HELPER_COMMAND, "measure", str(directory))
         process = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False, cwd="/")
         if process.returncode:
             raise OSError(decode_error(process.stderr))

@@ -20,6 +20,7 @@ from coterie.actions.sandbox.network.network_config import TUN_DEVICE, Destinati
 from coterie.actions.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
+from coterie.system.apparmor import format_allow_command, restricts_namespaces
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
@@ -55,11 +56,10 @@ _STATE_DIR: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
 _SYSCTLS: Final = (
     ("kernel/unprivileged_userns_clone", "0", "1"),
-    ("kernel/apparmor_restrict_unprivileged_userns", "1", "0"),
     ("user/max_user_namespaces", "0", "15000"),
 )
 """Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
-NAMESPACE_SYSCTLS: Final = tuple(switch for switch, _, _ in _SYSCTLS)
+NAMESPACE_SYSCTLS: Final = ("kernel/apparmor_restrict_unprivileged_userns", *(name for name, _, _ in _SYSCTLS))
 RESTART_ADVICE: Final = "; then restart the daemon"
 _TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the system service: sudo coterie service install)"
 _FALLBACK_HINT: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
@@ -246,7 +246,7 @@ class Isolation:
 
     @property
     def loss(self) -> str:
-        """What jobs lose because their sandbox is weaker than the best one. Empty if the level was chosen explicitly."""
+        """What jobs lose with a sandbox that is weaker than the best one. Empty if the level was chosen explicitly."""
         if self.problem or self.requested not in ("auto", "walled"):
             return ""
         if self.level == "landlock":
@@ -461,15 +461,16 @@ def is_below(path: str, directories: Iterable[str]) -> bool:
 
 
 def format_slirp_hint(slirp_program: str | None) -> str:
-    """Return a hint for enabling the sandbox, such as the sysctls to change.
+    """Return a hint for enabling the sandbox, such as the commands to run.
 
     `slirp_program` is the value of `Confinement.slirp_program`.
     """
     if slirp_program == "":
         return format_package_command(SLIRP_PROGRAM)
-    return " and ".join(_suggest_sysctl_commands(Path("/proc/sys"))) or (
-        f"{_TUN_HINT}, or {_FALLBACK_HINT}" if slirp_program else _FALLBACK_HINT
-    )
+    commands = list(_suggest_sysctl_commands(Path("/proc/sys")))
+    if os.geteuid() != 0 and restricts_namespaces():
+        commands.append(format_allow_command())
+    return " and ".join(commands) or (f"{_TUN_HINT}, or {_FALLBACK_HINT}" if slirp_program else _FALLBACK_HINT)
 
 
 def _suggest_sysctl_commands(sysctl_dir: Path) -> Iterator[str]:

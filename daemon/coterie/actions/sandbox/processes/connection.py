@@ -20,6 +20,7 @@ from coterie.actions.sandbox.processes.process_calls import open_memfd, open_pid
 from coterie.actions.sandbox.processes.process_table import TRACKING_VARIABLE
 from coterie.actions.sandbox.processes.supervisor import ENGINE_FD, MESSAGE_BYTES_MAX
 from coterie.actions.sandbox.processes.tracking import JOB_MARK, SUPERVISOR_VARIABLE, kill_tracked
+from coterie.system.apparmor import add_launcher
 
 CLOSE_S_MAX: Final = 8.0
 _SOURCE_ROOT: Final = str(Path(__file__).parents[4])
@@ -106,9 +107,10 @@ def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, S
     """
     local_socket, remote_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     mark = [JOB_MARK] if module == "fork_server" else []
+    command = [sys.executable, "-I", "-S", "-c", _BOOTSTRAP_CODE.format(module=module), _SOURCE_ROOT, *mark]
     with remote_socket:
         pid = spawn_session(
-            [sys.executable, "-I", "-S", "-c", _BOOTSTRAP_CODE.format(module=module), _SOURCE_ROOT, *mark],
+            add_launcher(*command) if mark else command,
             {SUPERVISOR_VARIABLE: name},
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
