@@ -195,6 +195,14 @@ def test_an_idle_draining_machine_is_still_listed() -> None:
     )
 
 
+async def test_explain_says_that_an_arm_machine_leaves_a_job_to_x64_machines(history: RunHistory) -> None:
+    for joiner, architecture in ((3, "x64"), (4, "arm64")):
+        history.author.join(joiner, labels=("self-hosted", "linux", architecture, "ubuntu-latest"))
+    run = history.run(submit(spec("build", labels=["ubuntu-latest", "large"])))
+    [build] = history.overview().explain(run).jobs
+    assert "peer 4: is not an x64 machine, and leaves ubuntu-latest to others" in build.why
+
+
 async def test_the_snapshot_omits_jobs_that_only_wait_for_their_needs(history: RunHistory) -> None:
     run = history.run(submit(spec("build", labels=["gpu"]), spec("test", "build")))
     overview = history.overview()
