@@ -251,8 +251,8 @@ class Isolation:
             return ""
         if self.level == "landlock":
             return (
-                "jobs cannot install packages or have a container engine of their own, see this machine's processes, "
-                f"and share its ports, because `bwrap` is not available ({self.rejected.get('bwrap')})"
+                "jobs cannot install packages, have no container engine of their own, and share this machine's ports, "
+                f"because `bwrap` is not available: {self.rejected.get('bwrap')}"
             )
         return "jobs have no private network, so they share this machine's ports" if self.network_remedy else ""
 
