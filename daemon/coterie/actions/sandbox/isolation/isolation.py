@@ -466,7 +466,7 @@ def format_slirp_hint(slirp_program: str | None) -> str:
     `slirp_program` is the value of `Confinement.slirp_program`.
     """
     if slirp_program == "":
-        return format_package_command(SLIRP_PROGRAM)
+        return format_package_command("slirp4netns")
     commands = list(_suggest_sysctl_commands(Path("/proc/sys")))
     if os.geteuid() != 0 and restricts_namespaces():
         commands.append(format_allow_command())
