@@ -271,8 +271,7 @@ repository_interval_s: 5.0
 #   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
 #   interval_s: 60                                 # seconds between polls
 #   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for
-#                                                  # the next poll; sign them with the secret in
-#                                                  # COTERIE_WEBHOOK_SECRET
+#                                                  # the next poll; sign them with `webhook_secret`
 #   report: true                                   # report the status of runs on pushed commits and pull requests
 #   pull_requests: true                            # also run the pull requests, merge queues and releases of `owners`
 #   pull_request_target: true                      # with `pull_requests`, also serve the event `pull_request_target`
@@ -294,6 +293,8 @@ repository_interval_s: 5.0
 #                                                  # are reserved for the coterie's own jobs
 #       allow_public: true                         # also serve public repositories, so anyone's pull request can run
 github: {}
+# The secret with which the forge signs its deliveries to the `webhook` address in `github`.
+webhook_secret: ""
 
 # Limits
 
@@ -376,7 +377,7 @@ otel_endpoint: ""
 #   sign_in:                     # lets people sign in at `url` with an OAuth application (docs/guides/sign-in.md)
 #     forge: https://git.example.org
 #     client_id: 0f1e2d3c
-#     client_secret_file: /var/lib/coterie/oauth-secret
+#     client_secret_file: /var/lib/coterie/oauth-secret   # or `client_secret`, with the secret itself
 run_links: {}
 
 # The daemon's log, which is written to standard error

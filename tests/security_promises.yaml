@@ -785,6 +785,19 @@
       tests:
         - test_only_the_member_to_which_an_admin_gives_the_key_can_read_it
     - promise: >-
+        A credential that is shared with the servers can be decrypted only by its giver and by machines that have been
+        servers. It is sent only to its host, and a machine's own token is shared only on request.
+      tests:
+        - test_only_its_giver_and_servers_can_decrypt_a_shared_credential
+        - test_a_shared_token_goes_only_to_its_host
+        - test_a_machines_own_token_is_shared_only_on_request_and_wins_there
+    - promise: >-
+        A shared setting cannot name a file or a variable, and its secrets reach only the machines that use it.
+      tests:
+        - test_a_shared_value_never_names_a_file_or_a_variable
+        - test_a_machine_validates_a_received_value_again
+        - test_secrets_in_settings_reach_only_the_machines_that_need_them
+    - promise: >-
         A machine that has only the `submit` role cannot make a poller see a push, deletion or pull request that did not
         happen.
       tests:

@@ -10,6 +10,8 @@ from pathlib import Path
 import click
 import pytest
 
+from coterie.cli.admin.config import config
+from coterie.cli.admin.config_set import set_, unset
 from coterie.cli.main import coterie
 from coterie_protocols.errors import UserError
 from support.build_site import list_links
@@ -112,6 +114,8 @@ def command_of(words: list[str]) -> tuple[click.Command, list[str]]:
     while isinstance(command, click.Group) and words and not words[0].startswith("-"):
         name, command, words = command.resolve_command(context, words)
         context = click.Context(command, info_name=name, parent=context)
+    if command is config and words[:1] in (["set"], ["unset"]):
+        return {"set": set_, "unset": unset}[words[0]], words[1:]
     return command, words
 
 

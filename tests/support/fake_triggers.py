@@ -139,6 +139,7 @@ class FakeTriggers:
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
+        is_shared: bool = False,
     ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name

@@ -14,6 +14,7 @@ from coterie.settings.model import LOCAL_RUNS, Live, RestartFor
 from coterie.settings.reference import render_reference
 from coterie.settings.settings import get_settings_model, load_feature_models
 from coterie.settings.settings_fields import Days, Seconds, Size
+from coterie.settings.shared_settings import list_shareable
 from support.reference_pages import REFERENCE, escape, format_code, format_page, wrap
 
 TARGET = REFERENCE / "settings.md"
@@ -56,11 +57,13 @@ def describe(name: str, field: FieldInfo, default: str) -> Iterator[str]:
     for marker in field.metadata:
         if isinstance(marker, RestartFor):
             effect += f". {RESTARTS[f'{name}.{marker.key}']} needs a restart."
+    shareable = [f"`{item}`" for item in list_shareable() if item.partition(".")[0] == name]
     is_block = default.count("\n") > 1
     facts = [
         f"Type: {format_type(field.annotation, field.metadata)}",
         f"Takes effect: {effect}",
         *(["Also read by `coterie run`"] if LOCAL_RUNS in field.metadata else []),
+        *([f"Can be shared with `coterie config set --shared`: {', '.join(shareable)}"] if shareable else []),
         f"Default: {'see below' if is_block else format_default(field, default)}",
     ]
     yield "\n".join(f"- {fact}" for fact in facts)

@@ -272,6 +272,7 @@ The job's token:
   coterie.forge.events.job_pushes:OUTCOME_S_MAX: Time in which a change can count as the side effect of a job's request
 
 Secrets and OpenID Connect:
+  coterie.settings.sharing:VALUE_CHARS_MAX: Length of a shared setting, as JSON
   coterie_protocols.workflow.secrets.secret_validation:VALUE_BYTES_MAX: Size of a secret
   coterie_protocols.scheduling.authority.approval:APPROVERS_MAX: Approvers of an environment
   coterie.cluster.secrets.job_values:RESEAL_WAIT_S_MAX: Wait of a job for its secrets to be encrypted for a new machine

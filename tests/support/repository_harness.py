@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.features.migration.audit import Auditor
 from coterie.features.people.actions import PersonActions
@@ -61,8 +62,9 @@ class RepositoryHarness:
         fetcher = self.node.peer_harness.blob_fetcher
         automatic = AutomaticSubmitter(self.peer.node, self._copy_blobs)
         starter = RunStarter(self.peer.node, self.registry, automatic, self.node.blobs, self.tmp_path / "commits")
+        self.given = GivenValues(self.peer.node, self.node.peer_harness.key)
         self.service = RepositoryService(
-            self._settings, starter, fetcher, LocalSingletonTasks(), self._lister, self.environment
+            self._settings, starter, fetcher, LocalSingletonTasks(), self.given, self._lister, self.environment
         )
         self.people = PersonActions(self.peer.node, self.service, self.node.service.rerun_planner)
         self.auditor = Auditor(self.service.added_poller)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+import httpx
 import pytest
 
 from support.fake_forge.forge import FakeForge
@@ -34,6 +35,7 @@ jobs:
 class Team:
     reader: Reader
     forge: FakeForge
+    address: str
 
     def query(self, machine: str, command: str) -> Any:
         return json.loads(self.reader.run(machine, f"coterie {command} --json"))
@@ -86,23 +88,30 @@ def team(
             return run(name, command, expected)
 
         monkeypatch.setattr(reader, "run", run_locally)
-        team = Team(reader, forge)
+        team = Team(reader, forge, run_links["address"])
         team.save("office", "token.txt", "token")
         team.save("office", "npm-token.txt", "first-value")
         yield team
 
 
-def test_a_laptop_joins_and_is_removed(team: Team) -> None:
-    team.reader.follow(TEAM, end="## What if laptops sleep?")
+def test_settings_are_shared_and_a_laptop_joins_and_is_removed(team: Team) -> None:
+    team.reader.follow(TEAM, end="## Add two more servers")
     assert [voter["name"] for voter in team.query("office", "voters list")["voters"]] == ["office"]
+    [notify] = team.query("office", "config --current notify")["settings"]
+    assert (notify["from"], "/hook" in str(notify["value"])) == ("shared", False)
+    assert httpx.get(f"http://{team.address}/sign-in", trust_env=False).is_redirect
     team.reader.follow(LEAVING, "## 3.", "## 4.")
 
 
 @pytest.mark.nightly
 def test_a_team_deploys_while_laptops_sleep_and_keeps_polling_after_someone_leaves(team: Team) -> None:
-    team.save("spare", "token.txt", "token")
     team.reader.follow(TEAM)
 
+    def list_pollers() -> list[str]:
+        return team.query("office", "repository list")["repositories"][0]["pollers"]
+
+    until(list_pollers, lambda names: names == ["office", "spare"], RUN_S_MAX)
+    team.reader.run("office", "coterie config set labels office")
     laptop = team.query("laptop", "status")["pid"]
     os.kill(laptop, signal.SIGSTOP)
     try:
@@ -110,16 +119,18 @@ def test_a_team_deploys_while_laptops_sleep_and_keeps_polling_after_someone_leav
     finally:
         os.kill(laptop, signal.SIGCONT)
 
-    team.reader.run("office", "coterie down")
-    team.wait_for_status(team.push("on: push\njobs: {test: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}"))
-    team.reader.run("office", "coterie up -d")
-    team.reader.run("spare", "coterie down")
-
     team.save("office", "token.txt", "new-token")
     team.reader.follow(LEAVING, end="## 2.")
     team.forge.tokens.remove("token")
     team.reader.follow(LEAVING, "## 3.", "## If they were an admin")
+    team.reader.run("office", "coterie down")
     team.wait_for_status(team.push("on: push\njobs: {lint: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}"))
+
+    team.reader.run("office", "coterie up -d")
+    rotations = "the token for …acme/app: coterie repository add … --shared --with-token\n…setting notify"
+    team.reader.run("office", "coterie peer role spare submit work", rotations)
+    until(list_pollers, lambda names: names == ["office"], RUN_S_MAX)
+    team.reader.run("office", "coterie peer remove spare --yes", rotations)
 
 
 @pytest.mark.nightly

@@ -110,7 +110,8 @@ class AddRepositoryBody(_Body):
     """A repository to add: a URL, or an absolute path on the daemon's machine, which `name` can name.
 
     The daemon stores `token` and uses it instead of the one in its environment. A null option stays unchanged.
-    If there are `workflows`, only those files run, or all if one of them is `*`.
+    If there are `workflows`, only those files run, or all if one of them is `*`. With `shared`, an admin gives the
+    repository and its credentials to all servers.
     """
 
     location: PathText
@@ -121,6 +122,14 @@ class AddRepositoryBody(_Body):
     default_permissions: Literal["read", "write"] | None = None
     reuse_results: bool | None = None
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
+    shared: bool = False
+
+
+class SharedSettingBody(_Body):
+    """A setting to share, with its value as words of a command line. Without `values`, it is no longer shared."""
+
+    name: Annotated[str, Field(max_length=200)]
+    values: Annotated[tuple[Annotated[str, Field(max_length=65_536)], ...], Field(max_length=100, repr=False)] = ()
 
 
 class AppKeyBody(_Body):

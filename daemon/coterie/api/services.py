@@ -20,6 +20,7 @@ from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
 from coterie.settings.reloader import SettingsReloader
+from coterie.settings.sharing import SharedSettings
 
 Server = Callable[[Api], Awaitable[None]]
 """Serves the API to another audience until cancelled."""
@@ -53,6 +54,7 @@ class ApiServices:
     membership: MembershipService | None = None
     disk: DiskService | None = None
     settings: SettingsReloader | None = None
+    shared_settings: SharedSettings | None = None
     run_links: RunLinks | None = None
     extensions: ApiExtensions = field(default_factory=ApiExtensions)
     shells: ShellTunnels | None = None

@@ -18,6 +18,7 @@ from coterie.app.components import DaemonComponents
 from coterie.app.live_settings import subscribe_jobs, subscribe_retention
 from coterie.app.peer_settings import build_retention_limits
 from coterie.app.runner_settings import build_isolation_view, build_runner_settings
+from coterie.app.sharing import check_sharing, describe_credential
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.debugging.paused_jobs import PausedJobs
@@ -34,6 +35,7 @@ from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.reuse import ResultFinder
 from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -63,6 +65,7 @@ from coterie.node.transfer.blob_copies import COPY_SERVICE, build_copier
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
+from coterie.settings.sharing import SharedSettings
 from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
@@ -114,7 +117,14 @@ def build_services(
     registered = WorkflowRegistry(node, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
     automatic = AutomaticSubmitter(node, copier.copy)
     starter = RunStarter(node, registered, automatic, components.blobs, settings.data_dir / "commits")
-    repositories = RepositoryService(_build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks)
+    given = GivenValues(node, key)
+    repositories = RepositoryService(
+        _build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks, given
+    )
+    shared_repositories, shared_settings = repositories.added.shared, SharedSettings(given, reloader)
+    extensions.checks.append(partial(check_sharing, shared_repositories, shared_settings))
+    reloader.subscribe(("webhook_secret",), lambda changed: repositories.set_webhook_secret(changed.webhook_secret))
+    reloader.subscribe(("run_links",), lambda changed: setattr(links, "own_url", changed.run_links.url))
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
     manual = ManualTriggers(node, registered, components.blobs, key, repositories.dispatcher)
     older_releases = OldReleaseTracker(node, components.store)
@@ -152,7 +162,7 @@ def build_services(
         peer.metrics.register(metrics)
     reported_owners = settings.github.owners if settings.github.report else ()
     reporting = CommitReportingService(
-        ReportingSettings(reported_owners, app, settings.github.commit_comments),
+        ReportingSettings(reported_owners, repositories.clients.app, settings.github.commit_comments),
         node,
         daemon,
         singleton_tasks,
@@ -163,6 +173,7 @@ def build_services(
         budgets=repositories.clients.budgets,
     )
     repositories.commands.on_access = reporting.retry_now
+    repositories.app_subscribers.append(reporting.set_app)
     find_follower = partial(find_privileged_follower, registered, components.blobs, node)
     task_services = TaskServices(
         job_values.resolve_when_readable,
@@ -180,7 +191,7 @@ def build_services(
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(
-            registered, manual, repositories, forge_status, AppKeySharing(node, app), partial(find_outages, node)
+            registered, manual, repositories, forge_status, AppKeySharing(node, key, app), partial(find_outages, node)
         ),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
@@ -190,8 +201,17 @@ def build_services(
         discovered_runs=DiscoveredRuns(settings.policy.allow, node, components.blobs, daemon.submitter),
         disk=DiskService(settings.data_dir, inventory, collector),
         overview=overview,
-        membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
+        membership=MembershipService(
+            peer,
+            components.blobs,
+            key,
+            settings.data_dir,
+            daemon.invite,
+            older_releases,
+            partial(describe_credential, shared_repositories),
+        ),
         settings=reloader,
+        shared_settings=shared_settings,
         run_links=links,
         shells=shells,
         shared_values=sharing,
@@ -212,13 +232,16 @@ def build_services(
         older_releases.run,
         SecretResealer(node, components.blobs, key).run,
         partial(shared_store.reseal_forever, node),
+        partial(given.reseal_forever, node),
+        shared_settings.run,
         repositories.run,
-        links.publish_url,
+        reloader.rerun_on_change(("run_links",), lambda _: links.publish_url()),
         reloader.run,
         *subscribe_jobs(reloader, components, daemon, audit_log),
         reporting.run,
         *extensions.tasks,
     ]
+    shared_settings.refresh()  # after all subscriptions, and before the first job
     return RunningServices(daemon, services, [*essential, *(partial(keep_running, task) for task in restartable)])
 
 
@@ -233,6 +256,7 @@ def _build_repository_settings(settings: Settings, app: AppKey | None) -> Reposi
         job_tokens=github.job_tokens,
         webhook=github.webhook,
         app=app,
+        webhook_secret=settings.webhook_secret,
     )
 
 
@@ -296,7 +320,7 @@ def _read_app_key(settings: Settings, peer: Peer, key: SigningKey) -> AppKey | N
     try:
         if github.app_key:
             return read_app_key(github.app_id, github.app_key, unix_ms, github.app_host)
-        return find_given_key(peer.replica, key, unix_ms)
+        return find_given_key(peer.node, key, unix_ms)
     except UserError as error:
         if github.app_key and (github.report or github.job_tokens):
             raise

@@ -82,6 +82,7 @@ class FeatureHost:
     # The forge
     repositories: RepositoryService
     app_key: AppKey | None
+    """This machine's own App. `repositories` may have a shared one instead."""
 
     def read_settings(self, model: type[ModelT]) -> ModelT:
         """Return the settings in effect, as the model that the feature declares. Live settings follow the file."""

@@ -605,6 +605,8 @@ class RepositoryDocument(TypedDict):
     warnings: NotRequired[list[str]]
     runs_all_workflows: NotRequired[bool]
     comment_commands: NotRequired[bool]
+    is_shared: NotRequired[bool]
+    notes: NotRequired[list[str]]
     schema: Literal["coterie.repository/1"]
 
 
@@ -1059,6 +1061,11 @@ class ReadableSecretDocument(TypedDict):
     is_shared: NotRequired[bool]
 
 
+class CredentialDocument(TypedDict):
+    name: str
+    fix: str
+
+
 class RemovalDocument(TypedDict):
     peer: str
     name: str
@@ -1066,6 +1073,7 @@ class RemovalDocument(TypedDict):
     unnamed: NotRequired[int]
     unaware: NotRequired[list[str]]
     was_signer: NotRequired[bool]
+    credentials: NotRequired[list[CredentialDocument]]
     schema: Literal["coterie.removal/1"]
 
 
@@ -1084,6 +1092,7 @@ class RolesDocument(TypedDict):
     invites: bool
     unaware: NotRequired[list[str]]
     was_signer: NotRequired[bool]
+    credentials: NotRequired[list[CredentialDocument]]
     schema: Literal["coterie.roles/1"]
 
 
@@ -1179,6 +1188,19 @@ class SettingsStatusDocument(TypedDict):
     error: str
     warnings: list[str]
     schema: Literal["coterie.settings-status/1"]
+
+
+class SharedSettingDocument(TypedDict):
+    name: str
+    state: Literal["applied", "overridden", "unused", "waiting", "invalid"]
+
+
+class SharedSettingsDocument(TypedDict):
+    settings: list[SharedSettingDocument]
+    values: dict[str, Any]
+    servers: list[str]
+    file: str
+    schema: Literal["coterie.shared-settings/1"]
 
 
 RunOrExecutionDocument = RunDocument | ExecutionDocument

@@ -5,10 +5,11 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
+from coterie.formats.secret_url import is_http
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting
 from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
 from coterie.settings.keep_setting import KeepConfig, KeepSetting
-from coterie.settings.model import LOCAL_RUNS, Live, RestartFor, SettingsModel
+from coterie.settings.model import LOCAL_RUNS, Live, RestartFor, SettingsModel, Shared
 from coterie.settings.pause_setting import PauseConfig, PauseSetting
 from coterie.settings.policy_setting import PolicyConfig, PolicySetting
 from coterie.settings.run_links_setting import (
@@ -30,6 +31,7 @@ from coterie.settings.settings_fields import (
     Directories,
     DnsServer,
     GitAddress,
+    HiddenText,
     HttpAddress,
     HttpsAddresses,
     Integer,
@@ -72,6 +74,11 @@ IP_SERVICES: Final = (
 
 The first two are the IPv4 and IPv6 endpoints of the same service.
 """
+_SHARED_ACTION_URL: Final = Shared(
+    is_for_all=True,
+    is_secret=lambda url: "@" in url or "?" in url,
+    find_problem=lambda url: "" if is_http(url) else "must start with https:// or http://",
+)
 
 
 def _get_default_name() -> str:
@@ -341,8 +348,7 @@ class CoreSettings(SettingsModel, defer_build=True):
       owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
       interval_s: 60                                 # seconds between polls
       webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for
-                                                     # the next poll; sign them with the secret in
-                                                     # COTERIE_WEBHOOK_SECRET
+                                                     # the next poll; sign them with `webhook_secret`
       report: true                                   # report the status of runs on pushed commits and pull requests
       pull_requests: true                            # also run the pull requests, merge queues and releases of `owners`
       pull_request_target: true                      # with `pull_requests`, also serve the event `pull_request_target`
@@ -353,6 +359,8 @@ class CoreSettings(SettingsModel, defer_build=True):
       app_host: github.com                           # the only host to which the App authenticates
       runner_dir: /opt/actions-runner                # the extracted runner program; required on machines that run
                                                      # runners"""
+    webhook_secret: Annotated[HiddenText, Live.NOW, Shared()] = ""
+    """The secret with which the forge signs its deliveries to the `webhook` address in `github`."""
 
     # Limits
 
@@ -388,7 +396,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     action_mirrors_public: Annotated[bool, Live.NEXT_JOB, LOCAL_RUNS] = False
     """Whether jobs from forks and Dependabot may use the overrides and mirrors too. They can then read all of their
     files."""
-    action_url: Annotated[GitAddress, Live.NEXT_JOB, LOCAL_RUNS] = ACTION_URL
+    action_url: Annotated[GitAddress, Live.NEXT_JOB, LOCAL_RUNS, _SHARED_ACTION_URL] = ACTION_URL
     """Base URL for fetching actions with Git. /OWNER/NAME is appended to it. An empty value disables fetching."""
     action_credentials: Annotated[bool, Live.NEXT_JOB, LOCAL_RUNS] = False
     """Whether to fetch the actions of trusted jobs with this user's Git credentials, such as helpers and SSH keys.
@@ -428,7 +436,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     """Endpoint for exporting traces with OTLP over HTTP, such as http://127.0.0.1:4318. Requires
     the OpenTelemetry SDK, which `make install` includes. An empty value disables the export."""
 
-    run_links: RunLinksSetting = RunLinksConfig()
+    run_links: Annotated[RunLinksSetting, Live.NOW] = RunLinksConfig()
     """Read-only links to single runs, for teammates who have no daemon (docs/guides/notifications.md). Commit statuses
     and notifications carry these links. One machine with this setting is enough for the whole coterie.
       url: https://ci.example.org  # the URL at which browsers reach `address`, usually through a reverse proxy with TLS

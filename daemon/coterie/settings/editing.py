@@ -23,7 +23,7 @@ _SUDO_HINT: Final = "run the command with sudo"
 def set_setting(path: Path, name: str, words: Sequence[str]) -> None:
     """Set a setting such as `slots` or `keep.days`. Several `words` form a list. Raise UserError if that fails."""
     errors = []
-    for value in _list_interpretations(words):
+    for value in list_interpretations(words):
         try:
             values = _build_values(path, name, value)
         except UserError as error:
@@ -62,7 +62,7 @@ def require_editable(path: Path) -> None:
         raise UserError(f"cannot write {path}: Permission denied", _SUDO_HINT)
 
 
-def _list_interpretations(words: Sequence[str]) -> list[object]:
+def list_interpretations(words: Sequence[str]) -> list[object]:
     """Return the YAML value of the words, then the plain text, which makes `name 007` and `name no` work."""
     if len(words) == 1 and re.match(r"\w+://", words[0]):  # YAML would cut a password at " #"
         return [words[0]]

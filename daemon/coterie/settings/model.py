@@ -52,6 +52,18 @@ class RestartFor:
     select: Callable[[Any], object] = lambda value: value
 
 
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """Marks a live setting, or a key of one, that `coterie config set --shared` can set.
+
+    Only servers use the value, unless it `is_for_all`. `find_problem` says why a valid value cannot be shared.
+    """
+
+    is_for_all: bool = False
+    is_secret: Callable[[Any], bool] = lambda _: True
+    find_problem: Callable[[Any], str] = lambda _: ""
+
+
 LOCAL_RUNS: Final = object()
 """Marks a setting of the core that `coterie run` reads. Of a map, it reads only the keys that are also marked."""
 

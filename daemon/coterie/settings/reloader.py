@@ -10,6 +10,7 @@ import trio
 
 from coterie.settings.model import Live, RestartFor, list_marked
 from coterie.settings.settings import Settings, find_settings_path, load_settings
+from coterie.settings.shared_settings import apply_shared
 from coterie.settings.suspicious_values import find_suspicious_values
 from coterie_protocols.errors import UserError
 
@@ -43,6 +44,9 @@ class SettingsReloader:
         self._config, self._overrides = config, overrides
         self._file_state = self._read_file_state()
         self.initial = self._configured = load_settings(config, overrides)
+        self.local = self.initial
+        """The last valid settings of this machine, without the shared ones."""
+        self.shared: Mapping[str, object] = {}
         self.current = self.initial
         """The settings in effect: the live ones follow the file, and the others are from `initial`."""
         self.restart_requested = False
@@ -79,6 +83,16 @@ class SettingsReloader:
         """Treat the file as invalid if `check` raises UserError for its settings."""
         self._checks.append(check)
 
+    def check(self, settings: Settings) -> None:
+        """Raise UserError if this daemon cannot use the settings."""
+        for check in self._checks:
+            check(settings)
+
+    def set_shared(self, values: Mapping[str, object]) -> None:
+        """Replace the validated shared values, which apply where this machine has none of its own."""
+        self.shared = values
+        self._apply()
+
     async def run(self) -> None:
         """Poll the settings file until cancelled."""
         for warning in find_suspicious_values(self.current):
@@ -94,14 +108,18 @@ class SettingsReloader:
         self._file_state = file_state
         try:
             settings = load_settings(self._config, self._overrides)
-            for check in self._checks:
-                check(settings)
+            self.check(settings)
         except UserError as error:
             self._error = error.message
             log.warning("ignoring the invalid settings file", reason=error.message)
             return
+        self.local, self._error = settings, ""
+        self._apply()
+
+    def _apply(self) -> None:
+        settings = apply_shared(self.local, self.shared)
         changed = _find_changes(self._configured, settings)
-        self._configured, self._error = settings, ""
+        self._configured = settings
         self.current = settings.model_copy(update={name: getattr(self.initial, name) for name in self._find_pending()})
         for names, apply in self._subscribers:
             if not changed.isdisjoint(names):

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, BeforeValidator
 from pydantic_settings import NoDecode
 
-from coterie.settings.model import SettingsModel
+from coterie.settings.model import SettingsModel, Shared
 from coterie.settings.settings_fields import build_map_parser
 
 URL_CHARS_MAX: Final = 256
@@ -24,7 +24,7 @@ def _normalize_base_url(url: str) -> str:
 class RunLinksConfig(SettingsModel):
     """The keys of the `run_links` setting. Without `url`, this machine serves no links."""
 
-    url: Annotated[str, AfterValidator(_normalize_base_url)] = ""
+    url: Annotated[str, AfterValidator(_normalize_base_url), Shared(is_secret=lambda _: False)] = ""
 
     @property
     def allows_sign_in(self) -> bool:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Annotated, Final, Literal, cast
 from urllib.parse import urlsplit
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, TypeAdapter, ValidationError
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PlainSerializer, TypeAdapter, ValidationError
 from pydantic_settings import NoDecode
 
 from coterie.formats.hosts import is_loopback_host, parse_destination
@@ -353,4 +353,5 @@ ActionDirectories = Annotated[
     BeforeValidator(_parse_action_dirs),
     Field(max_length=ACTION_OVERRIDES_MAX),
 ]
+HiddenText = Annotated[str, PlainSerializer(lambda text: "…" if text else ""), Field(repr=False)]
 GitAddress = Annotated[str, AfterValidator(_validate_git_url)]

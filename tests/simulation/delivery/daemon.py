@@ -16,6 +16,7 @@ from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.cluster.runs import submission
 from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
 from coterie.cluster.triggers.launcher import WorkflowLauncher
@@ -71,7 +72,10 @@ class RepositoryDaemon:
         automatic = AutomaticSubmitter(peer.node, self._copy_blobs)
         starter = RunStarter(peer.node, registry, automatic, machine.files, directory / "commits")
         settings = RepositorySettings(directory, POLL_INTERVAL_S)
-        service = self.service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
+        self.given = GivenValues(peer.node, key)
+        service = self.service = RepositoryService(
+            settings, starter, fetcher, LocalSingletonTasks(), self.given, environment={}
+        )
         planner = RerunPlanner(key, peer.replica, machine.files, fetcher, values, submitter)
         self.people = PersonActions(peer.node, service, planner)
         service.audit_added = Auditor(service.added_poller).audit_added

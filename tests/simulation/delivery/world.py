@@ -45,6 +45,8 @@ class World:
         self.mirrors = {name: Mirror(self.forge, name, build_files(workflows)) for name in swarm.machines}
         self.daemons: dict[str, RepositoryDaemon] = {}
         self.founders_tasks: list[Callable[[Peer], Awaitable[None]]] = []
+        self.tasks: Mapping[str, list[Callable[[Peer], Awaitable[None]]]] = {}
+        """Further tasks of each machine's daemon."""
         self.initial_modes: Mapping[str, str] | None = None
         """With these, the repository is added as `coterie repository migrate` adds it."""
         self.on_added: Callable[[World], Awaitable[None]] | None = None
@@ -70,6 +72,7 @@ class World:
         with tempfile.TemporaryDirectory() as directory, replace_edges(self.mirrors, self.swarm.settings.seed):
             for name, machine in self.swarm.machines.items():
                 self.daemons[name] = RepositoryDaemon(self.swarm, machine, self.mirrors[name], Path(directory, name))
+                machine.companions += self.tasks.get(name, [])
             self.swarm.machines["founder"].companions += self.founders_tasks
             self.swarm.run(run_scene)
 

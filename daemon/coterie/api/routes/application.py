@@ -38,7 +38,7 @@ from coterie.api.routes.network import add_bootstrap_routes, add_network_routes,
 from coterie.api.routes.overview import add_overview_routes
 from coterie.api.routes.run_links import add_run_link_routes
 from coterie.api.routes.secrets import add_environment_routes, add_value_routes
-from coterie.api.routes.settings import add_settings_routes
+from coterie.api.routes.settings import add_settings_routes, add_shared_settings_routes
 from coterie.api.routes.tasks import add_task_routes
 from coterie.api.routes.triggers import add_trigger_routes
 from coterie.api.routing import DASHBOARD, LINK, READER, WRITER, Api, Routes
@@ -135,6 +135,8 @@ def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> 
         add_disk_routes(routes, services.disk)
     if services.settings is not None:
         add_settings_routes(routes, daemon, services.settings)
+    if services.shared_settings is not None:
+        add_shared_settings_routes(routes, services.shared_settings)
     routes.extend(services.extensions.routes)
     return routes
 

@@ -5,10 +5,24 @@ import os
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
+from coterie.api.bodies import SharedSettingBody
 from coterie.api.responses import Stopping, build_json_response
 from coterie.api.routing import Routes
 from coterie.cluster.interface import Daemon
 from coterie.settings.reloader import SettingsReloader, SettingsStatusView
+from coterie.settings.sharing import SharedSettings, SharedSettingsView
+
+
+def add_shared_settings_routes(routes: Routes, shared: SharedSettings) -> None:
+    @routes.get("/v1/settings/shared")
+    async def shared_settings() -> SharedSettingsView:
+        """List the shared settings, and whether this machine uses them."""
+        return shared.get_view()
+
+    @routes.post("/v1/settings/shared")
+    async def change_shared_setting(body: SharedSettingBody) -> SharedSettingsView:
+        """Set or remove a shared setting. Only for admins."""
+        return await shared.change(body.name, body.values)
 
 
 def add_settings_routes(routes: Routes, daemon: Daemon, reloader: SettingsReloader) -> None:

@@ -86,6 +86,7 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
             body.workflows,
             body.comment_commands,
             body.reuse_results,
+            body.shared,
         )
 
     @routes.post("/v1/repositories/delete")

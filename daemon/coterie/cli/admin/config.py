@@ -10,12 +10,19 @@ from typing import Any, Final
 import click
 
 from coterie.cli.admin.config_set import set_, unset
-from coterie.cli.options import json_option
+from coterie.cli.options import get_client, json_option
 from coterie.cli.render.output import print_json, print_message, print_table
-from coterie_protocols.errors import NotFound
+from coterie.formats.documents import SharedSettingsDocument
+from coterie_protocols.errors import NotFound, UserError
 
 _BLOCK: Final = re.compile(r"((?:^#.*\n)*)^([a-z]\w*):.*\n(?:^ .*\n)*", re.MULTILINE)
 """One setting in the annotated settings file: its comment, its line, and any list items."""
+_NOT_APPLIED: Final = {
+    "overridden": "is overridden by this machine's own value",
+    "unused": "is meant for machines with other roles",
+    "waiting": "arrives when a machine that has it is online",
+    "invalid": "is invalid, and is ignored",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +68,7 @@ def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None
 
     Prints all settings with their defaults and descriptions, or only each NAME. `config set NAME VALUE` and `config
     unset NAME` change the settings file: ~/.config/coterie/coterie.yaml, or /etc/coterie/coterie.yaml for the system
-    daemon. Does not need a daemon.
+    daemon. Only shared settings need a running daemon.
     """
     text = _render_reference()
     selected = _select_settings(list(_parse_settings(text)), names)
@@ -113,6 +120,13 @@ def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_j
         print_message(f"warning: {warning}")
     values = redact_setting(settings.model_dump(mode="json"))
     sources = find_setting_origins(file)
+    if shared := _fetch_shared(file):
+        values |= shared["values"]
+        for name in shared["values"]:
+            sources[name] = f"{sources[name]} and shared" if name in sources else "shared"
+        for item in shared["settings"]:
+            if item["state"] != "applied" and any(item["name"].partition(".")[0] == each.name for each in selected):
+                print_message(f"the shared {item['name']} {_NOT_APPLIED.get(item['state'], 'is not used here')}")
     if as_json:
         _print_document(
             [
@@ -131,6 +145,23 @@ def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_j
         for setting in selected
     ]
     print_table(["setting", "source", "value"], rows)
+
+
+def _fetch_shared(file: Path | None) -> SharedSettingsDocument | None:
+    """Return the shared settings of the daemon that uses this settings file, if it is running and has any."""
+    from coterie.client.calls.client import DaemonNotRunning
+    from coterie.settings.settings import find_settings_path
+
+    try:
+        client = get_client(None)
+        client.on_warning = lambda _: None
+        document: SharedSettingsDocument = client.get("/v1/settings/shared")
+    except (DaemonNotRunning, NotFound):  # an older daemon has no such route
+        return None
+    except UserError as error:
+        print_message(f"cannot ask the daemon for shared settings: {error.message}")
+        return None
+    return document if Path(document["file"]).resolve() == find_settings_path(file).resolve() else None
 
 
 def _describe(setting: ExplainedSetting) -> dict[str, str]:

@@ -1,15 +1,21 @@
 """`coterie config set` and `coterie config unset`."""
 
 import os
+import sys
 from pathlib import Path
+from typing import Final
 
 import click
 
 from coterie.cli.options import config_option, get_client
 from coterie.cli.render.output import print_message
-from coterie.formats.documents import SettingsStatusDocument
+from coterie.formats.documents import SettingsStatusDocument, SharedSettingsDocument
 from coterie.system.locations import ENVIRONMENT_PREFIX
 from coterie_protocols.errors import UserError
+
+STDIN_CHARS_MAX: Final = 65_536
+
+_shared_option = click.option("--shared", is_flag=True, help="Change the setting for the whole coterie.")
 
 
 @click.command(
@@ -17,16 +23,21 @@ from coterie_protocols.errors import UserError
     epilog="""\b
 Example:  coterie config set slots 4
           coterie config set keep.days 14d
-          coterie config set labels gpu large""",
+          coterie config set labels gpu large
+          coterie config set --shared notify - < url.txt""",
 )
 @click.argument("name")
 @click.argument("values", metavar="VALUE...", nargs=-1)
+@_shared_option
 @config_option
-def set_(name: str, values: tuple[str, ...], config: Path | None) -> None:
+def set_(name: str, values: tuple[str, ...], shared: bool, config: Path | None) -> None:
     """Change a setting in the settings file.
 
     NAME may refer to a nested key, as in keep.days. VALUE is YAML or plain text, and several values form a list. An
     invalid value leaves the file unchanged.
+
+    With --shared, an admin sets notify, pings, run_links.url, run_links.sign_in or webhook_secret for all servers, or
+    action_url for all machines. A machine's own value wins. The VALUE - is then read from standard input.
     """
     from coterie.settings.editing import set_setting
     from coterie.settings.settings import find_settings_path, redact_setting
@@ -37,6 +48,11 @@ def set_(name: str, values: tuple[str, ...], config: Path | None) -> None:
             name = redact_setting(name, is_valid=False)
             raise UserError(f"no value was given for {name}", f"to restore the default: coterie config unset {name}")
         values = (value,)
+    if shared:
+        if values == ("-",) and not (values := (sys.stdin.read(STDIN_CHARS_MAX).strip(),))[0]:
+            raise UserError("standard input has no value", "for example: coterie config set --shared notify - < FILE")
+        _change_shared(_normalize_name(name), () if values == ("null",) else values)
+        return
     path, name = find_settings_path(config), _normalize_name(name)
     set_setting(path, name, values)
     print_message(f"set {name} in {path}")
@@ -45,16 +61,31 @@ def set_(name: str, values: tuple[str, ...], config: Path | None) -> None:
 
 @click.command("unset", epilog="Example:  coterie config unset slots")
 @click.argument("name")
+@_shared_option
 @config_option
-def unset(name: str, config: Path | None) -> None:
+def unset(name: str, shared: bool, config: Path | None) -> None:
     """Remove a setting from the settings file, so that its default applies."""
     from coterie.settings.editing import unset_setting
     from coterie.settings.settings import find_settings_path
 
+    if shared:
+        _change_shared(_normalize_name(name), ())
+        return
     path, name = find_settings_path(config), _normalize_name(name)
     unset_setting(path, name)
     print_message(f"{name} now has its default in {path}")
     _report_effect(path, name)
+
+
+def _change_shared(name: str, values: tuple[str, ...]) -> None:
+    document: SharedSettingsDocument = get_client(None).post("/v1/settings/shared", {"name": name, "values": values})
+    print_message(f"shared {name}; no daemon needs a restart" if values else f"{name} is no longer shared")
+    for setting in document["settings"]:
+        if f"{name}.".startswith(f"{setting['name']}."):
+            if setting["state"] == "overridden":
+                print_message(f"this machine's own value wins; to remove it: coterie config unset {setting['name']}")
+            elif setting["state"] == "unused" and not document["servers"]:
+                print_message("only servers use it, and no machine is one yet; see: coterie invite --server")
 
 
 def _normalize_name(name: str) -> str:

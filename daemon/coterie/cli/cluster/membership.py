@@ -99,10 +99,18 @@ def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], No
         print_message(
             f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines"
         )
-    if not document["secrets"] and not document["unnamed"]:
+    _print_credentials(document, show)
+    if not document["secrets"] and not document["unnamed"] and not document.get("credentials"):
         print_message("no known secrets were encrypted for it")
     print_message("if it submitted or debugged runs, it could also read the shared secrets that those runs received")
     _warn_former_signer(document.get("was_signer", False))
+
+
+def _print_credentials(document: "RemovalDocument | RolesDocument", show: Callable[[str], None] = print_text) -> None:
+    if credentials := document.get("credentials"):
+        print_message("it knows these shared credentials; replace each one, and then revoke the old one:")
+        for credential in credentials:
+            show(f"{credential['name']}: {credential['fix']}")
 
 
 def _warn_former_signer(was_signer: bool) -> None:
@@ -137,6 +145,7 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
         return
     print_message(f"{document['name']} now has the roles {', '.join(document['roles'])}")
     _warn_former_signer(document.get("was_signer", False))
+    _print_credentials(document)
     if "admin" in document["roles"] and not document["invites"]:
         print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
     _warn_outdated_members(document)

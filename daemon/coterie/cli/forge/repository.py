@@ -30,6 +30,7 @@ def repository() -> None:
 @daemon_options
 @click.argument("location", metavar="[URL|PATH]", required=False)
 @click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
+@click.option("--shared", is_flag=True, help="Give the repository and its token or App key to all servers.")
 @click.option(
     "--pull-request-target/--no-pull-request-target",
     default=None,
@@ -59,6 +60,7 @@ def add(
     as_json: bool,
     location: str | None,
     with_token: bool,
+    shared: bool,
     pull_request_target: bool | None,
     comment_commands: bool | None,
     default_permissions: str | None,
@@ -70,8 +72,8 @@ def add(
 
     If the forge's own Actions run them today, use `coterie repository migrate` instead.
 
-    Inside a clone, the default is its origin. Run the command on several machines so that one can take over the
-    polling from another.
+    Inside a clone, the default is its origin. With --shared, every present and future server can take over the polling.
+    Later repositories of the same owner get the same token, and a new token replaces it for all of them.
     """
     request = {
         "location": resolve_location(location),
@@ -80,6 +82,7 @@ def add(
         "pull_request_target": pull_request_target,
         "default_permissions": default_permissions,
         **({"workflows": files} if files else {}),  # an older daemon rejects these keys
+        **({"shared": True} if shared else {}),
         **({} if comment_commands is None else {"comment_commands": comment_commands}),
         **({} if reuse_results is None else {"reuse_results": reuse_results}),
     }
@@ -100,7 +103,12 @@ def add(
         print_message("a job is skipped if an identical one has succeeded; `coterie explain RUN` gives the reasons")
     if document.get("host_type") == "git":
         print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
-    if document.get("host_type") != "directory" and len(document.get("pollers", ())) == 1:
+    for note in document.get("notes", ()):
+        print_message(note)
+    if document.get("is_shared") and with_token and not shared:
+        print_message("only this machine uses that token; to replace the servers' token, add --shared")
+    is_alone = len(document.get("pollers", ())) == 1 and not document.get("is_shared")
+    if document.get("host_type") != "directory" and is_alone:
         print_message("only this machine can poll it; run the same command on another so that it can take over")
     if document.get("is_public"):
         print_message(

@@ -12,6 +12,7 @@ from coterie.cluster.members.lookup import find_member
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.readable_secrets import find_readable_secrets, list_sealed_blobs
 from coterie.cluster.members.views import (
+    CredentialView,
     DrainView,
     HeirView,
     HeldTaskView,
@@ -25,6 +26,7 @@ from coterie.cluster.members.views import (
 )
 from coterie.cluster.members.voters import VotersView, build_voters_view, change_voters
 from coterie.cluster.oidc_signers import list_signers
+from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
@@ -41,6 +43,7 @@ from coterie_protocols.membership.invitation import (
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.workers import is_singleton_task
+from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
 """Creates an invitation from roles, labels, number of uses, validity in seconds, and the invitee's name."""
@@ -59,6 +62,7 @@ class MembershipService:
     data_dir: Path
     invite: Invite
     older_releases: OldReleaseTracker
+    describe_credential: Callable[[SharedRecord], CredentialView | None] = lambda _: None
 
     @property
     def _replica(self) -> ReplicaQueries:
@@ -71,6 +75,7 @@ class MembershipService:
             raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
         member_name = self._replica.members.get_name(member)
         shared = self._list_shared_secrets(member)  # before the removal causes them to be re-encrypted
+        credentials = self._list_credentials(member, includes_former=True)
         was_signer = member in list_signers(self._replica)
         await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
         names = {peer: self._replica.members.get_name(peer) for peer in self._replica.log.frontier}
@@ -80,7 +85,20 @@ class MembershipService:
         )
         shared_names = {(secret.name, secret.environment) for secret in shared}
         local = (secret for secret in readable if (secret.name, secret.environment) not in shared_names)
-        return RemovalView(member, member_name, (*shared, *local), unnamed, self._list_outdated_names(), was_signer)
+        unaware = self._list_outdated_names()
+        return RemovalView(
+            member, member_name, (*shared, *local), unnamed, unaware, was_signer, credentials=credentials
+        )
+
+    def _list_credentials(self, member: PeerId, *, includes_former: bool = False) -> tuple[CredentialView, ...]:
+        """Return the shared credentials that a member gets, and optionally the others that are encrypted for it."""
+        values = GivenValues(self.peer.node, self.key)
+        records = (
+            record
+            for record in values.list_secrets()
+            if member in values.list_readers(record) or (includes_former and member in values.get_recipients(record))
+        )
+        return tuple(filter(None, map(self.describe_credential, records)))
 
     def _list_shared_secrets(self, member: PeerId) -> list[ReadableSecretView]:
         records = SharedStore(self._replica, self.key).list_readable_by(member)
@@ -110,6 +128,7 @@ class MembershipService:
         """Replace the roles of a member. May raise UserError."""
         member = find_member(self._replica, name)
         was_signer = member in list_signers(self._replica)
+        credentials = self._list_credentials(member)
         await self.peer.set_roles(member, frozenset(roles))
         current_roles = self._replica.members[member].roles
         can_invite = "admin" in current_roles and (
@@ -122,6 +141,7 @@ class MembershipService:
             can_invite,
             self._list_outdated_names(),
             was_signer and "admin" not in current_roles,
+            credentials=tuple(item for item in credentials if item not in self._list_credentials(member)),
         )
 
     async def name_successor(self, name: str) -> HeirView:

@@ -118,6 +118,14 @@ class ReadableSecretView:
 
 
 @dataclass(frozen=True, slots=True)
+class CredentialView:
+    """A shared credential that a machine could read, and how to replace it on all machines."""
+
+    name: str
+    fix: str
+
+
+@dataclass(frozen=True, slots=True)
 class RemovalView:
     """The result of removing a member. `secrets` lists the secrets that it could read, which should be rotated.
 
@@ -132,6 +140,8 @@ class RemovalView:
     unaware: tuple[str, ...] = ()
     was_signer: bool = False
     """Whether it had keys for OpenID Connect tokens, which verifiers accept until they are updated."""
+    credentials: tuple[CredentialView, ...] = ()
+    """The shared forge credentials and settings that it could read, which should be rotated too."""
     schema: Literal["coterie.removal/1"] = "coterie.removal/1"
 
 
@@ -161,6 +171,8 @@ class RolesView:
     unaware: tuple[str, ...] = ()
     was_signer: bool = False
     """Whether this change has withdrawn its keys for OpenID Connect tokens."""
+    credentials: tuple[CredentialView, ...] = ()
+    """The shared credentials that it no longer gets. It still knows them, so they should be rotated."""
     schema: Literal["coterie.roles/1"] = "coterie.roles/1"
 
 

@@ -67,7 +67,7 @@ class RunLinkView:
     schema: Literal["coterie.run-link/1"] = "coterie.run-link/1"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RunLinks:
     """Issues and verifies run links. `own_url` is the URL under which this machine serves them, if it does."""
 
@@ -106,7 +106,7 @@ class RunLinks:
         if not (base_url := self.get_base_url()):
             raise UserError(
                 "no machine serves run links",
-                "set `url` in the `run_links` setting of a machine, and restart its daemon",
+                "set `run_links.url` on a machine, or for all servers with `coterie config set --shared`",
             )
         return base_url
 

@@ -46,13 +46,13 @@ log = structlog.get_logger(__name__)
 
 
 class SharedStore:
-    """The shared records in a replica. `key` is the local peer's signing key."""
+    """The shared records in a replica. `key` is the local peer's signing key, and `scope` prefixes the topics."""
 
-    def __init__(self, replica: ReplicaQueries, key: SigningKey) -> None:
+    def __init__(self, replica: ReplicaQueries, key: SigningKey, scope: str = "") -> None:
         self._replica = replica
         self._key = key
-        self.records = RecordNotes(replica, SHARED_TOPIC_PREFIX)
-        self._copies = RecordNotes(replica, RESEALED_TOPIC_PREFIX)
+        self.records = RecordNotes(replica, SHARED_TOPIC_PREFIX + scope)
+        self._copies = RecordNotes(replica, RESEALED_TOPIC_PREFIX + scope)
 
     @property
     def namesakes(self) -> Namesakes:

@@ -138,6 +138,10 @@ class RepositoryView:
     """False if only chosen or migrated workflows run."""
     comment_commands: bool = False
     """Whether comments on its pull requests can be commands."""
+    is_shared: bool = False
+    """Whether all servers have access to it."""
+    notes: tuple[str, ...] = ()
+    """In the response to a request that shares it, what was shared."""
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 
@@ -194,10 +198,11 @@ class RepositoryOperations(Protocol):
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
+        is_shared: bool = False,
     ) -> RepositoryView:
         """Add the repository at a URL or an absolute path, or give this machine access to it.
 
-        If there are `files`, only those workflows run.
+        If there are `files`, only those workflows run. With `is_shared`, all servers get its credentials.
         """
         ...
 

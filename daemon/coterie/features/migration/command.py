@@ -36,6 +36,7 @@ _NEXT: Final = {
 @click.option("--undo", is_flag=True, help="Give moved workflows back to the forge, and end shadow runs.")
 @click.option("-w", "--workflow", "files", multiple=True, metavar="FILE", help="Only this workflow (repeatable).")
 @click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
+@click.option("--shared", is_flag=True, help="Give the repository and its token or App key to all servers.")
 @click.option("--app", is_flag=True, help="First create and install a GitHub App, and restart the daemon to use it.")
 @click.option("--yes", is_flag=True, help="Change the forge without asking.")
 @click.option("--allow-unset-secrets", is_flag=True, help="With --move --yes, move even if some secrets are not set.")
@@ -48,6 +49,7 @@ def migrate(
     undo: bool,
     files: tuple[str, ...],
     with_token: bool,
+    shared: bool,
     app: bool,
     yes: bool,
     allow_unset_secrets: bool,
@@ -67,7 +69,14 @@ def migrate(
         set_up_app(resolve_location(location), socket, config)
     step, client = steps[0] if steps else "plan", get_client(socket)
     token = read_token() if with_token else ""
-    request = {"location": resolve_location(location), "token": token, "step": step, "workflows": files}
+    request: dict[str, object] = {
+        "location": resolve_location(location),
+        "token": token,
+        "step": step,
+        "workflows": files,
+    }
+    if shared:  # an older daemon rejects the key
+        request["shared"] = True
     if step in ("move", "undo") and not yes:
         preview = _send_step(client, {**request, "dry_run": True})
         if preview["chosen"] or preview["changes"]:

@@ -22,6 +22,7 @@ class MigrateRepositoryBody(NoBody):
     token: Annotated[str, Field(max_length=4096, repr=False)] = ""
     step: MigrationStep = "plan"
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
+    shared: bool = False
     dry_run: bool = False
     confirmed: Annotated[tuple[PathText, ...], Field(max_length=10_000)] | None = None
 
@@ -31,5 +32,11 @@ def add_migration_routes(routes: Routes, migrations: MigrationService) -> None:
     async def migrate(body: MigrateRepositoryBody) -> MigrationView:
         """Plan, shadow, move or give back the workflows that a forge's own Actions run."""
         return await migrations.migrate(
-            body.location, body.token, body.step, body.workflows, is_dry_run=body.dry_run, confirmed=body.confirmed
+            body.location,
+            body.token,
+            body.step,
+            body.workflows,
+            is_dry_run=body.dry_run,
+            confirmed=body.confirmed,
+            is_shared=body.shared,
         )

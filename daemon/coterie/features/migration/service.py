@@ -55,6 +55,7 @@ class MigrationService:
         *,
         is_dry_run: bool,
         confirmed: tuple[str, ...] | None = None,
+        is_shared: bool = False,
     ) -> MigrationView:
         """Apply a step to the given workflow files, or to all for which it is possible.
 
@@ -65,7 +66,10 @@ class MigrationService:
         if not sync.replica.local.may("admin"):
             raise NotAllowed("only an admin can migrate a repository", f"use an admin's machine; {LOST_ADMIN_HINT}")
         async with self._lock:
-            repository = await self.commands.add(location, "", token, None, None, initial_modes={OTHERS: "off"})
+            sharing_notes: list[str] = []
+            repository = await self.commands.add(
+                location, "", token, None, None, initial_modes={OTHERS: "off"}, is_shared=is_shared, notes=sharing_notes
+            )
             entry = added.find_entry(repository)
             assert entry is not None, "it has just been added"
             subscription = await added.subscribe(repository, entry)
@@ -112,7 +116,7 @@ class MigrationService:
                 comparisons=tuple(await compare_runs(sync.replica, state)),
                 chosen=tuple(handover.files),
                 changes=tuple(changes),
-                notes=tuple(notes),
+                notes=(*sharing_notes, *notes),
             )
 
     async def _apply_and_audit(self, handover: Handover, step: MigrationStep) -> list[str]:

@@ -22,7 +22,7 @@ from coterie.features.monitoring.notifications.result_changes import MATCH_ALL, 
 from coterie.features.monitoring.notifications.targets import NotificationTarget, parse_target
 from coterie.features.monitoring.pings.requests import PLACEHOLDERS, find_unknown_placeholders
 from coterie.formats.secret_url import is_http, is_secret_reference, is_url, redact_url
-from coterie.settings.model import Live, SettingsModel
+from coterie.settings.model import Live, SettingsModel, Shared
 from coterie.settings.settings_fields import AbsolutePath, HostPort, build_map_parser, is_loopback
 
 TARGETS_MAX: Final = 8
@@ -188,7 +188,7 @@ class MonitoringSettings(SettingsModel):
     """Whether to show the failing log lines of a pull request in one comment: `always`, `never`, or `auto`, which
     comments only on private repositories, and only if no machine serves run links."""
 
-    notify: Annotated[NotifySetting, Live.NOW] = ()
+    notify: Annotated[NotifySetting, Live.NOW, Shared()] = ()
     """Targets to notify when a previously successful workflow fails, and when it succeeds again
     (docs/guides/notifications.md). Webhooks are built in. Chat, phone and email targets require the Python package
     Apprise. The URLs are treated as secrets, and are shown only in abbreviated form.
@@ -199,7 +199,7 @@ class MonitoringSettings(SettingsModel):
       - {url: "slack://…", refs: [refs/heads/main], events: [schedule, push]}  # only matching runs; also `repositories`
     """
 
-    pings: Annotated[PingSetting, Live.NOW] = PingConfig()
+    pings: Annotated[PingSetting, Live.NOW, Shared()] = PingConfig()
     """Dead man's switch: pings to an external monitoring service, which raises an alert when the pings stop
     (docs/guides/notifications.md). The URLs are treated as secrets, and can be given as env:NAME or file:PATH.
       coterie: https://hc-ping.com/UUID           # pinged every minute, by one machine for the whole coterie

@@ -3,29 +3,56 @@
 from collections.abc import Iterator
 from functools import partial
 
+import structlog
+
+from coterie.api.routing import Api
 from coterie.cluster.health_checks import CheckView
 from coterie.features.host import FeatureHost
 from coterie.features.people.actions import PersonActions
 from coterie.features.people.comment_commands import CommentCommands
-from coterie.features.people.settings import PeopleSettings
-from coterie.features.people.web.assembly import build_web_server
+from coterie.features.people.settings import PeopleSettings, WebServerConfig
+from coterie.features.people.web.assembly import build_web_server, check_web_settings
 from coterie.features.people.web.routes import Backend
+from coterie.settings.settings import Settings
+from coterie_protocols.errors import UserError
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+
+log = structlog.get_logger(__name__)
 
 
 def install(host: FeatureHost) -> None:
-    node, repositories, config = host.node, host.repositories, host.read_settings(PeopleSettings).run_links
+    node, repositories = host.node, host.repositories
     people = PersonActions(node, repositories, host.reruns)
     repositories.sync.serve_comments = CommentCommands(people).serve
     host.extensions.resolve_approvers = people.resolve_approvers
-    if config.url:
-        has_sign_in = config.sign_in is not None
-        backend = Backend(
-            node, host.daemon, host.overview, host.links, host.registry, repositories, people, has_sign_in
-        )
-        host.extensions.servers.append(build_web_server(config, backend).run)
-    if config.sign_in:
-        host.extensions.checks.append(partial(check_sign_in, node))
+    check_web_settings(_get_config(host.reloader.current))
+    host.reloader.add_check(lambda settings: check_web_settings(_get_config(settings)))
+    host.extensions.servers.append(
+        lambda api: host.reloader.rerun_on_change(("run_links",), partial(_serve, host, people, api))()
+    )
+    host.extensions.checks.append(lambda: check_sign_in(node) if _get_config(host.reloader.current).sign_in else ())
+
+
+def _get_config(settings: Settings) -> WebServerConfig:
+    """A shared `sign_in` does not apply where the local `url` has a path, or is empty."""
+    config = settings.read(PeopleSettings).run_links
+    return config if config.allows_sign_in else config.model_copy(update={"sign_in": None})
+
+
+async def _serve(host: FeatureHost, people: PersonActions, api: Api, settings: Settings) -> None:
+    config = _get_config(settings)
+    if not config.url:
+        return
+    has_sign_in = config.sign_in is not None
+    backend = Backend(
+        host.node, host.daemon, host.overview, host.links, host.registry, host.repositories, people, has_sign_in
+    )
+    try:
+        server = build_web_server(config, backend)
+    except UserError as error:
+        log.warning("cannot serve run links", reason=error.message, hint=error.hint)
+    else:
+        await server.run(api)
 
 
 def check_sign_in(replica: ReplicaQueries) -> Iterator[CheckView]:

@@ -1,5 +1,7 @@
 """Serves the relay to members, and gives this machine's jobs their tokens."""
 
+from functools import partial
+
 from coterie.features.host import FeatureHost
 from coterie.features.relay.handshake import RELAY_SERVICE
 from coterie.features.relay.issuer import RelayTokenIssuer
@@ -14,8 +16,9 @@ def install(host: FeatureHost) -> None:
         host.blob_fetcher,
         repositories.find_access,
         directory,
-        host.app_key,
+        repositories.clients.app,
         repositories.clients.budgets,
     )
+    repositories.app_subscribers.append(partial(setattr, relay, "app"))
     host.streams.register(RELAY_SERVICE, relay.handle_stream)
     host.extensions.job_tokens = RelayTokenIssuer(relay, host.streams)

@@ -46,15 +46,18 @@ class ForgeClients:
             digest = token.digest if token else ""
             api = self._store(key, host, token, digest, self.budgets.get_for_token(host.name, digest))
         if api.token is None and repository and self.app is not None and self.app.serves(api.host):
-            owner = f"app {repository.partition('/')[0].lower()}"
             try:
-                token = await self.app.get_token(repository, api.host, http)
-                budget = self.budgets.get_for_app(api.host.name, repository)
-                return self._store((host.web, owner), api.host, token, owner, budget)
+                return await self.get_for_app(self.app, api.host, repository)
             except ApiError as error:
                 if error.status != NOT_FOUND:  # a public repository can be read without the App
                     raise
         return api
+
+    async def get_for_app(self, app: AppKey, host: Host, repository: str) -> GitHubApi:
+        """Return the client that authenticates as the App's installation. Raise UserError on failure."""
+        owner = f"app {repository.partition('/')[0].lower()}"
+        token = await app.get_token(repository, host, self._get_http())
+        return self._store((host.web, owner), host, token, owner, self.budgets.get_for_app(host.name, repository))
 
     def _get_http(self) -> httpx.AsyncClient:
         self.http = self.http or create_http_client()
@@ -74,6 +77,9 @@ class ForgeClients:
     def discard(self, host: Host) -> None:
         """Look up a host's token again on next use, since it may have been replaced."""
         self._apis = {key: api for key, api in self._apis.items() if key[0] != host.web}
+
+    def discard_all(self) -> None:
+        self._apis.clear()
 
     async def aclose(self) -> None:
         if self.http is not None:

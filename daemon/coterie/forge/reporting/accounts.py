@@ -34,6 +34,9 @@ class ReportingAccounts:
     _app_limits: dict[tuple[str, str], RateLimiter] = field(default_factory=dict[tuple[str, str], RateLimiter])
     """By host and owner. GitHub limits an installation, however often its token is renewed."""
 
+    def reset(self, app: AppKey | None) -> None:
+        self.app, self._apis = app, BoundedCache(TOKENS_MAX, lru=False)
+
     async def get_sender(self, owner: Owner, commit: Commit) -> ReportSender:
         """Return the sender for a commit in one of an owner's repositories. Raise UserError on failure."""
         return await self.get_host_sender(await self._detect_host(owner.host), commit)

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -61,6 +61,13 @@ class CommitReportingService:
     quotes_output: Callable[[str], bool] = lambda _: False
     budgets: WriteBudgets = field(default_factory=WriteBudgets)
     _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
+    _accounts: ReportingAccounts | None = None
+
+    def set_app(self, app: AppKey | None) -> None:
+        """Report as another App or as none, and forget the tokens that were used so far."""
+        self.settings = replace(self.settings, app=app)
+        if self._accounts is not None:
+            self._accounts.reset(app)
 
     async def run(self) -> None:
         """Report until cancelled. Log a warning and return if the configured proxy is unusable."""
@@ -69,9 +76,9 @@ class CommitReportingService:
             await trio.sleep(REPOSITORY_CHECK_S)
         try:
             async with http_client() as http:
-                await self._run_reporters(
-                    ReportingAccounts(http, os.environ, self.settings.app, self.settings.has_comments, self.budgets)
-                )
+                settings = self.settings
+                self._accounts = ReportingAccounts(http, os.environ, settings.app, settings.has_comments, self.budgets)
+                await self._run_reporters(self._accounts)
         except UserError as error:
             log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
 

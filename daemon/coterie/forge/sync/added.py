@@ -1,7 +1,8 @@
 """The repositories of `coterie repository add`, and which of them this machine may access.
 
 The record in the clock says only that a repository exists. This machine contacts it only if its own owner added it or
-listed it in `policy.allow`, so a URL that another member recorded cannot collect tokens.
+listed it in `policy.allow`, so a URL that another member recorded cannot collect tokens. A server also contacts those
+that an admin has shared, but only with the credentials that were shared for them.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,6 +17,7 @@ import trio
 from coterie.cluster.workflow_modes import read_modes
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.clients import ForgeClients
+from coterie.forge.credentials.app_key import APP_HOST_HINT
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host, Owner, apply_kind, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
@@ -27,6 +29,7 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.sync.added_list import AddedEntry, AddedList
 from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
+from coterie.forge.sync.shared_repositories import SharedEntry, SharedRepositories
 from coterie.formats.hosts import is_loopback_host
 from coterie.node.interface import Node
 from coterie_protocols.dialects import DIALECTS, ForgeKind
@@ -34,6 +37,7 @@ from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.scheduling.repositories import Repository
 
+SHARED_TOKEN: Final = "`coterie repository add --shared --with-token`"
 STATUS_S_MAX: Final = 30.0
 """How long a forge's answer about a repository's name is relied on."""
 NO_TOKEN_NOTICE: Final = (
@@ -58,6 +62,7 @@ class AddedRepositories:
     entries: AddedList
     clients: ForgeClients
     mirrors: Mirrors
+    shared: SharedRepositories
     allow: tuple[str, ...] = ()
     owners: tuple[Owner, ...] = ()
     _statuses: dict[str, _CachedStatus] = field(default_factory=dict[str, _CachedStatus])
@@ -66,7 +71,7 @@ class AddedRepositories:
         """Return where this machine may access a recorded repository, or None if it may not."""
         if repository.mode != "added":
             return None
-        if (entry := self.entries.get(repository.id)) is not None:
+        if (entry := self.get_given_entry(repository.id)) is not None:
             return entry
         if repository.host_type not in DIALECTS or not repository.host_id:
             return None
@@ -77,6 +82,11 @@ class AddedRepositories:
         if not self._allows(host, repository.full_name):
             return None
         return AddedEntry(repository.id, repository.host_type, host.web, repository.host_id)
+
+    def get_given_entry(self, repository_id: str) -> AddedEntry | None:
+        """Return the entry from this machine's owner or from an admin. The owner's wins if it has a token."""
+        own = self.entries.get(repository_id)
+        return own if own and own.token else self.shared.entries.get(repository_id, own)
 
     def _allows(self, host: Host, full_name: str) -> bool:
         """Return whether `policy.allow` names the host without wildcards, and the connection to it is as intended."""
@@ -90,10 +100,26 @@ class AddedRepositories:
     async def get_api(self, repository: Repository, entry: AddedEntry) -> GitHubApi:
         """Return the client for a repository on a forge. Raise UserError on failure."""
         host = parse_host(entry.location, self.clients.environment)
-        if self.entries.get(entry.id) and host.is_assumed:
+        if self._is_given(entry) and host.is_assumed:
             host = apply_kind(host, cast(ForgeKind, entry.host_type))
+        if isinstance(entry, SharedEntry):
+            return await self._get_shared_api(repository, entry, host)
         token = Token(entry.token, STORED_TOKEN) if entry.token else None
         return await self.clients.get(host, token, repository.full_name)
+
+    def _is_given(self, entry: AddedEntry) -> bool:
+        return isinstance(entry, SharedEntry) or self.entries.get(entry.id) is not None
+
+    async def _get_shared_api(self, repository: Repository, entry: SharedEntry, host: Host) -> GitHubApi:
+        app = self.clients.app
+        if app is not None and app.serves(host) and not app.server_url:  # reporting would send its JWT to the host
+            raise UserError("the settings do not say which host the App belongs to", APP_HOST_HINT)
+        if entry.token:
+            return await self.clients.get(host, Token(entry.token, SHARED_TOKEN))
+        if app is None or not app.serves(host):
+            hint = f"remove this machine's own App, or share a token with {SHARED_TOKEN}"
+            raise UserError(f"this machine cannot use the shared GitHub App for {host.name}", hint)
+        return await self.clients.get_for_app(app, host, repository.full_name)
 
     def record_statuses(self, statuses: Mapping[str, RepositoryStatus | None]) -> None:
         """Remember the forge's latest answers, by repository ID."""
@@ -156,7 +182,7 @@ class AddedRepositories:
             hint = "; if it was deleted and created again, run `coterie repository add`"
             raise error(f"{repository.name} was not found", format_access_hint(api.host, api.token) + hint)
         current = describe_on_forge(api.host, status)
-        if current.id != repository.id or not (self.entries.get(entry.id) or self._allows(api.host, status.full_name)):
+        if current.id != repository.id or not (self._is_given(entry) or self._allows(api.host, status.full_name)):
             raise NotAllowed(f"{current.name} is not allowed on this machine", "run `coterie repository add` here")
         return replace(
             current,

@@ -176,6 +176,7 @@ class AddedPoller:
         """Return the repositories that this machine may access, and publish that it may."""
         node = self.added.node
         repositories = node.coterie.repositories
+        self.added.shared.refresh()
         for id_, state in tuple(self.sync.states.items()):
             if state.subscription.repository.mode == "added" and repositories.get(id_) is None:
                 await self.sync.remove(state.subscription.repository)  # a sync may have raced with the removal
@@ -185,6 +186,8 @@ class AddedPoller:
             status = read_pollers(self.added.node, repository).get(node.me)
             if (status is None) != (entry is None):
                 await self.publish(repository, READY if entry else "")
+                if entry is None:
+                    self.sync.states.pop(repository.id, None)  # it holds the token
             elif status == READY and self._is_stalled(repository):
                 await self.publish(repository, STALL_PROBLEM)
             if entry is not None:

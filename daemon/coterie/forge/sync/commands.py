@@ -29,6 +29,8 @@ from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoll
 from coterie.forge.sync.listing import WARNINGS
 from coterie.forge.sync.locations import Location, locate
 from coterie.forge.sync.poller import build_cursors
+from coterie.forge.sync.shared_repositories import SharedEntry
+from coterie.forge.sync.sharing import plan_sharing
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
@@ -56,26 +58,40 @@ class RepositoryCommands:
         initial_modes: Mapping[str, str] | None = None,
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
+        *,
+        is_shared: bool = False,
+        notes: list[str] | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
         If there are `files`, only those workflows run from now on, besides any that were migrated. `initial_modes`
-        apply only if the repository has not been added yet. Raise UserError on failure.
+        apply only if the repository has not been added yet. With `is_shared`, the servers get access too, and `notes`
+        receives a description of what they got. Raise UserError on failure.
         """
         added, sync = self.poller.added, self.poller.sync
         node = added.node
         self._require_poller_roles("add")
         if files or initial_modes:
             require_support(added.node)
+        if is_shared:
+            added.shared.values.require_admin("share a repository")
+        added.shared.refresh()
         known = [
             Location(record, entry)
-            for entry in added.entries
-            if entry.host_type in DIALECTS and (record := node.coterie.repositories.get(entry.id))
+            for record in node.coterie.repositories
+            if (entry := added.get_given_entry(record.id)) and entry.host_type in DIALECTS
         ]
-        location = await locate(text, name, token, node.me, added.clients, known)
+        siblings = [item for item in known if is_shared and isinstance(item.entry, SharedEntry) and item.entry.token]
+        location = await locate(text, name, token, node.me, added.clients, known, siblings)
         async with self._lock:
             recorded, stored = node.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
-            entry = replace(location.entry, token=token or (stored.token if stored else ""))
+            entry, sharing = replace(location.entry, token=token or (stored.token if stored else "")), None
+            if is_shared:
+                chosen = replace(location, entry=entry if entry.token else location.entry)
+                sharing = await plan_sharing(added, chosen)
+                entry = sharing.entry
+            elif not entry.token:
+                entry = added.shared.entries.get(entry.id, entry)
             repository = _merge(
                 location.repository,
                 recorded,
@@ -89,7 +105,8 @@ class RepositoryCommands:
                 raise UserError(f"{repository.name} is archived", "unarchive it first")
             replaced = self._find_replaced(repository)
             added.record_statuses({repository.id: None})
-            await trio.to_thread.run_sync(added.entries.put, entry)
+            if not isinstance(entry, SharedEntry):  # a copy on disk would outlast a rotation, and this machine's role
+                await trio.to_thread.run_sync(added.entries.put, entry)
             try:
                 subscription = await added.subscribe(repository, entry)
                 git = await subscription.fetch(())
@@ -102,6 +119,11 @@ class RepositoryCommands:
                 raise
             for other in replaced:
                 await self._remove(other, is_local=False)
+            if sharing is not None:
+                await added.shared.share(entry, sharing.app, sharing.others)
+                await trio.to_thread.run_sync(added.entries.remove, entry.id)
+                if notes is not None:
+                    notes += sharing.notes
             is_new = recorded is None or recorded.mode != "added"
             await write_modes(added.node, repository.id, (initial_modes if is_new else None) or modes)
             if recorded is not None and recorded.mode == "discovered":  # continue where discovery stopped
@@ -171,12 +193,19 @@ class RepositoryCommands:
                 f"workflows of {repository.name} are disabled on the forge, so they would run nowhere",
                 "give them back first: coterie repository migrate --undo",
             )
+        added.shared.refresh()
+        if not is_local and repository.id in added.shared.shares:
+            added.shared.values.require_admin("remove a shared repository")
+            await added.shared.withdraw(repository.id)
         await trio.to_thread.run_sync(added.entries.remove, repository.id)
         if not is_local:
             await self.poller.sync.remove(repository, (POLLERS, REPORTERS, MODES, ACKNOWLEDGED, UNDO, WARNINGS))
             await SharedCursors(added.node, build_topic(repository.id, CURSORS)).reset()
         elif added.find_entry(repository) is None:
             await self.poller.publish(repository, "")
+        elif repository.id in added.shared.entries:
+            hint = "it has no token of its own for it now; to end all access, omit --local"
+            raise UserError(f"this machine keeps its access to {repository.name}, which is shared", hint)
         else:
             raise UserError(f"this machine's policy allows {repository.name}", "remove it from `allow` in `policy`")
 

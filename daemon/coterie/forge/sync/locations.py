@@ -45,11 +45,18 @@ class Location:
 
 
 async def locate(
-    text: str, name: str, token: str, member: str, clients: ForgeClients, known: Sequence[Location] = ()
+    text: str,
+    name: str,
+    token: str,
+    member: str,
+    clients: ForgeClients,
+    known: Sequence[Location] = (),
+    siblings: Sequence[Location] = (),
 ) -> Location:
     """Identify a repository. `name` applies to a directory, and `token` to a forge. Raise UserError on failure.
 
-    A `known` repository on a forge can be given by its name, and its stored token is the default.
+    A `known` repository on a forge can be given by its name, and its stored token is the default. Otherwise, the
+    default is the token of one of the `siblings` that has the same host and owner.
     """
     urls = {item.repository.name: f"{item.entry.location}/{item.repository.full_name}" for item in known}
     text = urls.get(text.strip(), text.strip())
@@ -61,7 +68,7 @@ async def locate(
         raise UserError("only a directory can be given a name", "omit --name: the host names the repository")
     url = _parse_url(text)
     try:
-        if (location := await _locate_on_forge(url, token, clients, known)) is not None:
+        if (location := await _locate_on_forge(url, token, clients, known, siblings)) is not None:
             return location
     except ForgeUnreachable:
         if url.startswith("http"):
@@ -110,7 +117,9 @@ async def _locate_directory(path: str, name: str, member: str) -> Location:
     return Location(repository, AddedEntry(id_, "directory", path))
 
 
-async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: Sequence[Location]) -> Location | None:
+async def _locate_on_forge(
+    url: str, token: str, clients: ForgeClients, known: Sequence[Location], siblings: Sequence[Location]
+) -> Location | None:
     """Return None if the server is not a forge."""
     full_name = "/".join(normalize_repository_name(url).split("/")[1:][-2:])
     if url.startswith("git://") or "/" not in full_name:
@@ -120,7 +129,8 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
     if clients.app is not None:
         clients.app.discard_tokens()
     tokens = {(item.entry.location, item.repository.full_name.lower()): item.entry.token for item in known}
-    token = token or tokens.get((host.web, full_name.lower()), "")
+    owners = {(item.entry.location, _get_owner(item.repository.full_name)): item.entry.token for item in siblings}
+    token = token or tokens.get((host.web, full_name.lower())) or owners.get((host.web, _get_owner(full_name)), "")
     api = await clients.get(host, parse_token(token, STORED_TOKEN) if token else None, full_name)
     is_guess = is_undetected(host, api.host)
     try:
@@ -144,6 +154,10 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
         raise NotFound(f"{api.host.name}/{full_name} was not found", hint)
     repository = describe_on_forge(api.host, status)
     return Location(repository, AddedEntry(repository.id, api.host.kind, api.host.web, status.id, token))
+
+
+def _get_owner(full_name: str) -> str:
+    return full_name.partition("/")[0].lower()
 
 
 def format_access_hint(host: Host, token: Token | None) -> str:

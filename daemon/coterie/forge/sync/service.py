@@ -10,6 +10,7 @@ import structlog
 import trio
 
 from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
@@ -44,6 +45,7 @@ from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.refresher import WorkflowRefresher
 from coterie.forge.sync.renames import list_rename_problems
+from coterie.forge.sync.shared_repositories import SharedRepositories
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.error_boundaries import keep_running
@@ -52,7 +54,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, RepositoryMode
 
-NO_SECRET_MESSAGE: Final = f"set {SECRET_VARIABLE} in the daemon's environment to the webhook's secret"
+NO_SECRET_MESSAGE: Final = f"set `webhook_secret`, or {SECRET_VARIABLE} in the daemon's environment"
 DISCOVERY_INTERVAL_S: Final = 60.0
 
 log = structlog.get_logger(__name__)
@@ -75,6 +77,7 @@ class RepositorySettings:
     webhook: str = ""
     forge_lag_s: float = FORGE_LAG_S
     app: AppKey | None = None
+    webhook_secret: str = field(default="", repr=False)
 
 
 class RepositoryService:
@@ -86,6 +89,7 @@ class RepositoryService:
         starter: RunStarter,
         blob_fetcher: BlobFetcher,
         singleton_tasks: SingletonTasks,
+        given: GivenValues,
         lister: ListRepositories | None = None,
         environment: Mapping[str, str] = os.environ,
     ) -> None:
@@ -100,7 +104,8 @@ class RepositoryService:
         self.watcher = RepositoryWatcher(watch_list, self.sync, settings.interval_s, settings.job_tokens)
         owners = tuple(parse_owner(owner, environment) for owner in settings.owners)
         added_list = AddedList(directory / FILE_NAME)
-        self.added = AddedRepositories(node, added_list, self.clients, self._mirrors, rules.allow, owners)
+        shared = SharedRepositories(given, self._apply_shared_credentials)
+        self.added = AddedRepositories(node, added_list, self.clients, self._mirrors, shared, rules.allow, owners)
         self.added_poller = AddedPoller(self.added, self.sync, settings.interval_s, settings.forge_interval_s)
         self._interval_s, lister = settings.forge_interval_s or DISCOVERY_INTERVAL_S, lister or RepositoryLister().list
         self.owner_pollers = tuple(
@@ -117,11 +122,29 @@ class RepositoryService:
         """Inspects a repository that was just added, and returns warnings that the listing lacks."""
         self.dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
         self.refresher = WorkflowRefresher(self.sync, blob_fetcher, self.subscribe, self._list_records)
-        secret = environment.get(SECRET_VARIABLE, "")
-        self._webhook = (
-            WebhookServer(secret.encode(), self.handle_delivery, unix_ms) if settings.webhook and secret else None
-        )
+        self.app_subscribers: list[Callable[[AppKey | None], None]] = []
+        """They are told which App to use whenever that may have changed."""
+        self._webhook_scope = trio.CancelScope()
+        self.set_webhook_secret(settings.webhook_secret)
+        shared.refresh()
+
+    def _apply_shared_credentials(self) -> None:
+        """Stop using the previous credentials, and retry what they may have failed at. An own App wins."""
+        shared = self.added.shared
+        self.clients.app = self._settings.app or shared.app
+        self.clients.discard_all()
+        for subscriber in self.app_subscribers:
+            subscriber(self.clients.app)
+        for repository in filter(None, map(self._node.coterie.repositories.get, shared.entries)):
+            self.added_poller.poll_now(repository)
+            self.commands.on_access(repository)
+
+    def set_webhook_secret(self, secret: str) -> None:
+        """Restart the webhook with another secret, or stop it if there is none."""
+        is_enabled = self._settings.webhook and secret
+        self._webhook = WebhookServer(secret.encode(), self.handle_delivery, unix_ms) if is_enabled else None
         self._webhook_problem = "" if secret else NO_SECRET_MESSAGE
+        self._webhook_scope.cancel()
 
     async def run(self) -> None:
         """Poll and serve the webhook until cancelled."""
@@ -166,6 +189,12 @@ class RepositoryService:
             await poller.handle_delivery(described, pushers)
 
     async def _listen(self) -> None:
+        while True:
+            with trio.CancelScope() as self._webhook_scope:
+                await self._serve_webhook()
+                await trio.sleep_forever()
+
+    async def _serve_webhook(self) -> None:
         if self._webhook is None:
             if self._settings.webhook:
                 log.warning("the webhook is disabled", reason=self._webhook_problem)
@@ -189,8 +218,10 @@ class RepositoryService:
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
+        is_shared: bool = False,
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
+        notes: list[str] = []
         repository = await self.commands.add(
             location,
             name,
@@ -200,10 +231,12 @@ class RepositoryService:
             files,
             comment_commands=comment_commands,
             reuse_results=reuse_results,
+            is_shared=is_shared,
+            notes=notes,
         )
         warnings = await self.audit_added(repository) if self.audit_added else []
         view = self._build_view(repository, self._registry.list_files())
-        return replace(view, warnings=(*view.warnings, *warnings))
+        return replace(view, warnings=(*view.warnings, *warnings), notes=tuple(notes))
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
@@ -245,6 +278,7 @@ class RepositoryService:
             bound_names = self._registry.submitter.list_bound_repositories()
             problems += list_rename_problems(self._node, repository, bound_names, self._settings.rules.allow)
         view = replace(view, problem=problems[0] if problems else "", problems=tuple(problems))
+        view = replace(view, is_shared=repository.id in self.added.shared.shares)
         if (entry := self.watcher.entries.get(repository.id)) is None:
             return view
         refs, names = len(entry.refs), entry.bound_names

@@ -542,3 +542,12 @@ async def test_the_default_permissions_move_with_the_workflows(world: World) -> 
     assert world.harness.service.list_repositories()[0].default_permissions == "write"
     await world.migrate("undo")
     assert world.harness.service.list_repositories()[0].default_permissions == "read"
+
+
+async def test_a_migration_can_share_its_repository_with_the_servers(world: World) -> None:
+    plan = await world.migrate("plan", is_shared=True)
+    assert plan.notes[0].startswith("shared with the servers")
+    await world.migrate("plan")
+    [repository] = world.harness.service.list_repositories()
+    assert repository.is_shared
+    assert not list(world.harness.service.added.entries), "later steps use the shared token"

@@ -26,7 +26,7 @@ from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
 from coterie.forge.client.api import GitHubApi, http_client
 from coterie.forge.credentials.app_key import REFUSED_AGE_S_MAX
-from coterie.forge.credentials.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
+from coterie.forge.credentials.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.credentials.app_manifest import CreatedApp, ManifestFlow
 from coterie.forge.credentials.tokens import build_token_url
 from coterie.forge.hosts import parse_host
@@ -178,22 +178,22 @@ def test_an_app_for_signing_in_is_written_to_the_settings(cli, tmp_path: Path, m
 
 async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harness, github) -> None:  # noqa: F811
     app, key, me = create_app(github), harness.node.peer_harness.key, harness.replica.me
-    keys, name = AppKeySharing(harness.peer.node, app), harness.replica.members.get_name(me)
-    assert find_given_key(harness.replica, key, unix_ms) is None
+    keys, name = AppKeySharing(harness.peer.node, key, app), harness.replica.members.get_name(me)
+    assert find_given_key(harness.peer.node, key, unix_ms) is None
     assert (await keys.give(name, is_given=True)).members == (name,)
-    given = find_given_key(harness.replica, key, unix_ms)
+    given = find_given_key(harness.peer.node, key, unix_ms)
     assert (given.id, given.export_key(), given.server_url) == (app.id, app.export_key(), github.url)
     with pytest.raises(UserError, match="which host"):
-        await AppKeySharing(harness.peer.node, replace(app, server_url="")).give(name, is_given=True)
-    [record] = RecordNotes(harness.replica, TOPIC_PREFIX).read_all().values()
+        await AppKeySharing(harness.peer.node, key, replace(app, server_url="")).give(name, is_given=True)
+    [record] = RecordNotes(harness.replica, "shared/app-keys/").read_all().values()
     assert parse_recipients_untrusted(record.content) == {me}
     assert SharedStore(harness.replica, key).records.read_all() == {}  # jobs never see it
     with pytest.raises(UserError, match="has no GitHub App"):
-        await AppKeySharing(harness.peer.node, None).give(name, is_given=True)
+        await AppKeySharing(harness.peer.node, key, None).give(name, is_given=True)
     with pytest.raises(UserError, match="not found"):
         await keys.give("nobody", is_given=True)
     assert (await keys.give(name, is_given=False)).members == ()
-    assert find_given_key(harness.replica, key, unix_ms) is None
+    assert find_given_key(harness.peer.node, key, unix_ms) is None
 
 
 async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> None:  # noqa: F811
@@ -203,7 +203,7 @@ async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> N
     history.write(3, Note(NAMES_TOPIC, {observer: poller[-8:]}))
     member = PeerHarness(history)
     async with member.start():
-        keys = AppKeySharing(member.peer.node, create_app(github))
+        keys = AppKeySharing(member.peer.node, member.key, create_app(github))
         with pytest.raises(UserError, match="2 machines"):
             await keys.give(poller[-8:], is_given=True)
         with pytest.raises(UserError, match="cannot poll"):
@@ -213,11 +213,13 @@ async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> N
             await keys.give(observer, is_given=False)
         await member.peer.remove(poller, None, "")
         await keys.give(poller, is_given=False)
-    assert RecordNotes(member.replica, TOPIC_PREFIX).read_all() == {}
+    assert RecordNotes(member.replica, "shared/app-keys/").read_all() == {}
 
 
 async def test_an_unusable_key_from_an_admin_does_not_stop_the_daemon(harness, github) -> None:  # noqa: F811
-    await AppKeySharing(harness.peer.node, create_app(github)).give(harness.replica.me, is_given=True)
+    await AppKeySharing(harness.peer.node, harness.node.peer_harness.key, create_app(github)).give(
+        harness.replica.me, is_given=True
+    )
     settings = SimpleNamespace(github=SimpleNamespace(app_key=None, report=True, job_tokens=True))
     assert _read_app_key(settings, harness.peer, harness.node.peer_harness.key) is not None
     assert _read_app_key(settings, harness.peer, make_key(9)) is None

@@ -25,9 +25,20 @@ def build_web_server(config: WebServerConfig, backend: Backend) -> WebServer:
     return WebServer(config.address, backend, SignIn(oauth, sessions, PermissionCache(backend.replica, backend.people)))
 
 
+def check_web_settings(config: WebServerConfig) -> None:
+    """Raise UserError if the sign-in settings are unusable."""
+    if config.sign_in is not None:
+        parse_host(config.sign_in.forge, os.environ)
+        _read_secret(config.sign_in)
+
+
 def _read_secret(config: SignInConfig) -> str:
     try:
-        return config.client_secret_file.read_text(errors="replace").strip() if config.client_secret_file else ""
+        return (
+            config.client_secret_file.read_text(errors="replace").strip()
+            if config.client_secret_file
+            else config.client_secret
+        )
     except OSError as error:
         raise UserError(
             f"cannot read the OAuth client secret from {config.client_secret_file}: {error.strerror}",

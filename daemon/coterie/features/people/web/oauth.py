@@ -59,7 +59,7 @@ class OAuthClient:
             except httpx.RequestError as error:
                 raise ForgeUnreachable(self.host.web, error) from error
             except (OAuth2Error, ValueError, TypeError) as error:
-                hint = "check `client_id` and `client_secret_file` in `run_links.sign_in`"
+                hint = "check `client_id` and the client secret in `run_links.sign_in`"
                 raise UserError(f"{self.host.name} issued no access token: {error}", hint) from None
             host = await detect_forge(self.host, http)
             with (await GitHubApi(host, token, http).get("/user")).read() as user:

@@ -1,0 +1,62 @@
+"""The health check that names what stops working if one machine is down."""
+
+import shlex
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from coterie.cluster.health_checks import CheckView
+from coterie.formats.humanize import format_names
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.repositories import Repository
+
+_ADD_SERVER = "add a server with `coterie invite --server`"
+
+
+def check_single_machines(
+    replica: ReplicaQueries,
+    pollers: Mapping[Repository, Collection[PeerId]],
+    shared_repositories: Collection[str],
+    shared_settings: Sequence[str],
+    local_settings: Sequence[str],
+    voters: Collection[PeerId],
+) -> Iterator[CheckView]:
+    """Yield one warning for each machine that something depends on. A coterie of one machine gets none.
+
+    `pollers` has the machines with access to each repository on a forge. The settings are those that servers use.
+    """
+    members = replica.members
+    servers = set(members.find_with_role("server"))
+    polled, unshared = defaultdict[PeerId, list[str]](list), defaultdict[PeerId, list[str]](list)
+    for repository, machines in pollers.items():
+        is_shared = repository.id in shared_repositories
+        # The giver of a shared repository may be a laptop, which is no substitute for a server.
+        reliable = (servers if is_shared else set[PeerId]()) or set(machines)
+        if len(reliable) == 1:
+            polled[machine := min(reliable)].append(repository.name)
+            unshared[machine] += [] if is_shared else [f"{repository.server_url}/{repository.full_name}"]
+    for machine in sorted(members) if len(members) > 1 else ():
+        duties, fixes = list[str](), list[str]()
+        own = local_settings if machine == replica.me else ()
+        if machine in polled:
+            duties.append(f"polling of {format_names(sorted(polled[machine]))}")
+        if urls := sorted(unshared[machine]):
+            url, repeat = (shlex.quote(urls[0]), "") if len(urls) == 1 else ("URL", " for each repository")
+            fixes.append(f"run `coterie repository add {url} --shared --with-token`{repeat}")
+        if names := [*own, *(shared_settings if servers == {machine} else ())]:
+            duties.append(f"the settings {', '.join(names)}")
+        if own:
+            name = own[0] if len(own) == 1 else "NAME"
+            fixes.append(f"run `coterie config set --shared {name} VALUE`, and `coterie config unset {name}` here")
+        if duties and len(servers) < 2:
+            fixes.insert(0, _ADD_SERVER)
+        if set(voters) == {machine} and machine in servers:
+            duties.append("deployments, because it is the only voter")
+            fixes.append(
+                f"run `{shlex.join(('coterie', 'voters', 'set', *sorted(map(members.get_name, servers))))}`"
+                if len(servers) > 2
+                else "use three servers, which then become the voters: `coterie invite --server`"
+            )
+        if duties:
+            message = f"these depend on {members.get_name(machine)} alone: {'; '.join(duties)}"
+            yield CheckView("single machine", "warn", message, "; ".join(fixes))
