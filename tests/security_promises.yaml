@@ -52,6 +52,13 @@
     directories, such as truncating files before Linux 6.2.
   promises:
     - promise: >-
+        Only an admin can set the [image](../guides/images.md) of a label, and unpacking an image writes nothing outside
+        its directory. The strict sandbox also applies in an image.
+      tests:
+        - test_only_an_admin_can_set_an_image
+        - test_a_hostile_layer_writes_nothing_outside_its_directory
+        - test_the_strict_sandbox_has_the_image_but_not_the_owners_files
+    - promise: >-
         A job cannot read the daemon's key or the files of other jobs (`bwrap`, `landlock`).
       tests:
         - test_daemon_key_and_other_workspaces_are_unreadable

@@ -41,7 +41,11 @@ RELEASE_LABEL: Final = "coterie-0.3"
 """The label of tasks that older releases would execute incorrectly. Every newer member offers it implicitly."""
 EXPANSION_LABEL: Final = "coterie-0.4"
 """The label of placeholders whose replacements release 0.3.0 would write without RELEASE_LABEL. It is implicit too."""
-IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL})
+IMAGE_PLANNING_LABEL: Final = "coterie-0.5"
+"""The label of placeholders whose replacements release 0.4.0 would write without their images. It is implicit too."""
+IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL})
+IMAGE_LABEL_PREFIX: Final = "coterie-image-"
+"""With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""
 CALL_SEPARATOR: Final = " / "
 """Joins the ID of a calling job to the IDs and keys of the jobs that it calls."""
 RUN_CHARS_SHOWN: Final = 12

@@ -64,6 +64,13 @@ Sandbox:
   coterie.actions.sandbox.isolation.token_files:SETTINGS_BYTES_MAX:
     Size of a system file that the strict sandbox searches for logins
 
+Images of labels:
+  coterie_protocols.scheduling.images:IMAGES_MAX: Different images that labels can have
+  coterie.features.images.manifest:LAYERS_MAX: Layers of an image
+  coterie.features.images.manifest:MANIFEST_BYTES_MAX: Environment variables and list of layers of an image
+  coterie.actions.runner.job_images.unpack:ENTRIES_MAX: Files in the layers of an image
+  coterie.actions.runner.job_images.store:UNPACK_S_MAX: Time to unpack an image
+
 Containers:
   coterie.actions.runner.containers.engine:PROBE_S_MAX:
     Wait for the container engine when the daemon starts. Without an answer, it takes no container jobs until it

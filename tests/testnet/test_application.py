@@ -17,6 +17,7 @@ from support.daemon_with_history import OFFLINE_SETTINGS
 from support.git_repository import WorkTree
 from support.image_registry import PASSWORD, USER, serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE
+from support.job_images import build_system, write_docker_archive
 from support.oidc_harness import ISSUER
 from support.postgres_image import push_postgres_image
 from support.real_daemon import DaemonProcess, kill_on_exit, until
@@ -61,7 +62,8 @@ def create_repository(directory: Path) -> WorkTree:
     return work
 
 
-def test_the_example_is_tested_built_and_deployed_twice_at_once(top, tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_image", [False, True], ids=["machine", "image"])
+def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, tmp_path, monkeypatch):
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "none")  # steps must not need the machine's engine
     home = top / "home"
     init_coterie(home / "data", "example")
@@ -82,6 +84,11 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(top, tmp_path, m
         variables |= {"VAULT_ADDR": vault.url, "SERVER": server.url}
 
         daemon.wait_until_ready()
+        if has_image:
+            write_docker_archive(
+                tmp_path / "image.tar", [build_system(programs=("bash", "curl", "jq", "ssh", "printenv"))]
+            )
+            assert daemon.run_command("image", "set", "ubuntu-latest", tmp_path / "image.tar").code == 0
         for name in NAMES:
             add_repository(daemon, home / f"{name}.git")
         assert daemon.run_command("oidc", "--enable", "--issuer", ISSUER, "--export", tmp_path / "public").code == 0
@@ -101,6 +108,7 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(top, tmp_path, m
         logs = [daemon.run_command("logs", run).stdout for run in ids]
         assert [run["status"] for run in runs] == ["success", "success"], "\n".join(logs)
         assert all("The guestbook lists each guest once." in log for log in logs)
+        assert [log.count("Image: sha256:") for log in logs] == [3 * has_image] * 2
         tests = [job for run in runs for job in run["jobs"] if job["id"] == "test"]
         assert max(job["started_at"] for job in tests) < min(job["ended_at"] for job in tests)
 

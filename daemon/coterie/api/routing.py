@@ -48,6 +48,8 @@ class Route:
     status: int
     media_type: str
     options: dict[str, Any]
+    streams_body: bool = False
+    """Whether the handler reads the body itself, and enforces its own limits."""
 
     @property
     def view(self) -> type | None:
@@ -89,7 +91,14 @@ class Routes:
         return iter(self._routes)
 
     def add(
-        self, method: str, path: str, *audiences: Audience, status: int = 200, media_type: str = "", **options: Any
+        self,
+        method: str,
+        path: str,
+        *audiences: Audience,
+        status: int = 200,
+        media_type: str = "",
+        streams_body: bool = False,
+        **options: Any,
     ) -> Callable[[Handler], Handler]:
         """Return a decorator that declares a route. `media_type` describes a response that is not JSON."""
         refused = {WRITER} if method == "GET" else {LINK, READER}
@@ -97,7 +106,9 @@ class Routes:
             raise ValueError(f"{method} {path}: links and readers may only use GET, and writers only other methods")
 
         def declare(handler: Handler) -> Handler:
-            self._routes.append(Route(method, path, handler, frozenset(audiences), status, media_type, options))
+            self._routes.append(
+                Route(method, path, handler, frozenset(audiences), status, media_type, options, streams_body)
+            )
             return handler
 
         return declare

@@ -2,6 +2,8 @@
 
 from functools import partial
 
+import trio
+
 from coterie.app.components import DaemonComponents
 from coterie.app.machine_monitor import MachineMonitor
 from coterie.app.peer_settings import apply_join_defaults, build_daemon_runner_settings, build_retention_limits
@@ -12,6 +14,7 @@ from coterie.cluster.retention.collector import BlobCollector
 from coterie.settings.model import Live, list_marked
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
+from coterie_protocols.names import LABELS_MAX
 from coterie_protocols.stimuli import OfferChanged
 
 
@@ -51,11 +54,19 @@ def _apply_job_settings(
 
 async def _announce_offer(components: DaemonComponents, settings: Settings) -> None:
     machine, limits, submitters = components.machine, settings.policy.limits, components.submitters
-    offer = OfferChanged(
-        machine.list_labels(settings), machine.count_slots(settings), submitters.policy, limits.queued, limits.running
-    )
-    await components.peer.deliver(offer)
-    await submitters.resolve_all(components.peer)
+    own_labels, images = machine.list_labels(settings), components.jobs.job_images
+
+    async def announce() -> None:
+        labels = own_labels.union(images.offered_labels[: max(0, LABELS_MAX - len(own_labels))])
+        slots = machine.count_slots(settings)
+        await components.peer.deliver(OfferChanged(labels, slots, submitters.policy, limits.queued, limits.running))
+
+    async with trio.open_nursery() as nursery:
+        with images.changes.watch() as changes:
+            await announce()
+            nursery.start_soon(submitters.resolve_all, components.peer)
+            async for _ in changes:
+                await announce()
 
 
 def subscribe_retention(reloader: SettingsReloader, components: DaemonComponents, collector: BlobCollector) -> None:

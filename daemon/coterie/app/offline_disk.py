@@ -18,6 +18,7 @@ from typing import Final, TypeVar
 import trio
 
 from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, JobImageStore
 from coterie.actions.runner.output.logs import FileLogs
 from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
@@ -140,6 +141,7 @@ def _call_service(settings: Settings, call: Callable[[DiskService], Awaitable[T]
             clock_bytes=lambda: replica.log.size_bytes,
             is_configured="keep" in settings.model_fields_set,
             images=ImageSpace(data_dir / "images"),
+            job_images=JobImageStore(data_dir / JOB_IMAGES_DIR),
         )
         logs = FileLogs(data_dir / "logs", settings.log_bytes_max, unix_ms)
         collector = BlobCollector(inventory, ChangeNotifier(), blobs, logs, quotas, settings.cache_bytes_max, unix_ms)

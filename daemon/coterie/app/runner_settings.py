@@ -11,6 +11,7 @@ import trio
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.containers.engine import NoEngine, find_engine
 from coterie.actions.runner.job_helpers.runner_program import detect_forge_kinds
+from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR
 from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.jobs.tool_cache import list_tool_caches
@@ -78,6 +79,7 @@ def build_runner_settings(settings: "CoreSettings") -> RunnerSettings:
         ),
         measures_disk_limit=settings.job_disk is None,
         containers=settings.container_engine,
+        job_image_dir=settings.data_dir / JOB_IMAGES_DIR,
         uses_registry_logins=settings.container_credentials,
     )
 

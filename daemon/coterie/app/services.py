@@ -284,6 +284,7 @@ def _build_inventory(settings: Settings, components: DaemonComponents) -> Invent
         is_configured="keep" in settings.model_fields_set,
         spares=components.jobs.spares,
         images=ImageSpace(components.jobs.image_dir),
+        job_images=components.jobs.job_images,
     )
 
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 FEATURES: tuple[str, ...] = (
     "coterie.features.relay",
     "coterie.features.oidc",
+    "coterie.features.images",
     "coterie.features.migration",
     "coterie.features.dashboard",
     "coterie.features.people",

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.names import IMPLICIT_LABELS, Cid, PeerId, Placement, RunId, UntrustedOrigin
+from coterie_protocols.names import IMAGE_LABEL_PREFIX, IMPLICIT_LABELS, Cid, PeerId, Placement, RunId, UntrustedOrigin
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
@@ -86,7 +86,8 @@ class TaskSpec:
     @property
     def requested_labels(self) -> tuple[str, ...]:
         """The labels that the workflow asks for."""
-        return tuple(label for label in self.labels if label not in IMPLICIT_LABELS)
+        labels = (label for label in self.labels if label not in IMPLICIT_LABELS)
+        return tuple(label for label in labels if not label.startswith(IMAGE_LABEL_PREFIX))
 
     @property
     def is_expandable(self) -> bool:

@@ -21,6 +21,7 @@ from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.scheduling.images import is_image_note
 from coterie_protocols.scheduling.notes import is_name_note, is_pause_note
 from coterie_protocols.scheduling.repositories import is_repository_note
 from coterie_protocols.scheduling.state import State, Touched
@@ -127,6 +128,7 @@ class EventLog:
             or is_name_note(op)
             or is_repository_note(op)
             or is_pause_note(op)
+            or is_image_note(op)
             for op in event.ops
         ):
             reaction.effects.append(ViewChanged(None))

@@ -62,6 +62,8 @@ STRICT_CANCELS_VERSION: Final = 6
 """The first version that follows version 4 of the rules."""
 RERUN_JOBS_VERSION: Final = 7
 """The first version that reruns several selected jobs."""
+IMAGES_VERSION: Final = 7
+"""The first version that runs jobs in images."""
 REUSE_VERSION: Final = 7
 """The version of release 0.5.0, the first that observes Git and always runs the jobs that gate privileged ones."""
 RUNNER_LABELS_VERSION: Final = 7

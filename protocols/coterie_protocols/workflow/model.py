@@ -240,7 +240,8 @@ class RunOptions:
     `matrix` has the values to run for each matrix key, and `env` overrides the environment variables of every job. With
     `skips_other_platforms`, a job is skipped if it has a Windows or macOS label that is not in `offered_labels`.
     `has_rules_v3` is false if a member that predates version 3 of the rules may take part in the run. If
-    `name_style` is the type of a forge, each task has the name that this forge gives to its job.
+    `name_style` is the type of a forge, each task has the name that this forge gives to its job. `images` has the
+    ID of the image in which the jobs with a label run.
     """
 
     matrix: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
@@ -249,6 +250,7 @@ class RunOptions:
     offered_labels: tuple[str, ...] = ()
     has_rules_v3: bool = False
     name_style: str = ""
+    images: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 DEFAULT_OPTIONS: Final = RunOptions()

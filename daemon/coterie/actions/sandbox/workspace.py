@@ -34,6 +34,8 @@ class Workspace:
 
     root: Path
     name: str = ""
+    image_root: str = ""
+    """The unpacked image that steps see as their root directory, if they run in one."""
 
     @property
     def has_fixed_paths(self) -> bool:

@@ -25,7 +25,7 @@ from coterie.api.responses import (
     Stopping,
     build_json_response,
 )
-from coterie.api.routes.blobs import BLOBS_PATH, add_blob_routes
+from coterie.api.routes.blobs import add_blob_routes
 from coterie.api.routes.discovered import add_discovered_routes
 from coterie.api.routes.executions import EXECUTIONS_PATH, add_execution_routes
 from coterie.api.routes.machine import (
@@ -68,7 +68,7 @@ def create_api(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     body_limits = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
     app.add_middleware(
         cast("Any", RequestGuard),
-        streamed=frozenset({SOURCES_PATH, BLOBS_PATH}),
+        streamed=frozenset(route.path for route in routes if route.streams_body),
         body_limits=body_limits,
         warning=lambda: "; ".join(filter(None, (source.get_warning() for source in warning_sources))),
     )
@@ -194,7 +194,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
 
 
 def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None:
-    @routes.post(SOURCES_PATH, status=201)
+    @routes.post(SOURCES_PATH, streams_body=True, status=201)
     async def upload(request: Request) -> Source:
         """Upload a source tree as a tar file, for use in one submission."""
         async with aclosing(request.stream()) as chunks:

@@ -34,7 +34,7 @@ class RemoveBody:
 
 
 def add_blob_routes(routes: Routes, blobs: SharedBlobs) -> None:
-    @routes.post(BLOBS_PATH, status=201)
+    @routes.post(BLOBS_PATH, streams_body=True, status=201)
     async def put(request: Request) -> BlobView:
         """Store the request body as a blob, and return its CID."""
         async with aclosing(request.stream()) as request_stream, aclosing(read_with_timeout(request_stream)) as chunks:

@@ -9,6 +9,7 @@ from typing import Final
 
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.containers.engine import EngineChoice, NoEngine, find_engine
+from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR
 from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
@@ -52,6 +53,7 @@ def load_standalone_settings() -> RunnerSettings:
 
         return build_runner_settings(load_job_settings())
     data_dir = get_default_data_dir()
+    configured_dir = Path(os.environ.get(f"{ENVIRONMENT_PREFIX}DATA_DIR") or data_dir)
     return RunnerSettings(
         env=filter_environment(os.environ),
         mirrors=read_package_mirrors(os.environ, get_home_dir()),
@@ -59,9 +61,7 @@ def load_standalone_settings() -> RunnerSettings:
         isolation=IsolationSettings(
             "auto",
             hidden=(data_dir, get_default_socket().parent),
-            tool_caches=list_tool_caches(
-                None, Path(os.environ.get(f"{ENVIRONMENT_PREFIX}DATA_DIR") or data_dir), os.environ
-            ),
+            tool_caches=list_tool_caches(None, configured_dir, os.environ),
         ),
         job_limits=ResourceLimits(
             memory=compute_default_job_memory(),
@@ -69,6 +69,7 @@ def load_standalone_settings() -> RunnerSettings:
             files=JOB_FILES,
         ),
         measures_disk_limit=True,
+        job_image_dir=configured_dir / JOB_IMAGES_DIR,
     )
 
 

@@ -208,11 +208,11 @@ class Client(ExecutionCalls, TaskCalls):
         """Run a peer discovery round now and return its attempts."""
         return self.post("/v1/bootstrap", timeout_s=ROUND_TIMEOUT_S)
 
-    def put_blob(self, file: Path) -> BlobDocument:
+    def put_blob(self, file: Path, route: str = "/v1/blobs") -> BlobDocument:
         """Store a file as a blob and return its description, including the CID."""
         with file.open("rb") as body:
             headers = {"Content-Type": "application/octet-stream", "Content-Length": str(file.stat().st_size)}
-            return self._call("POST", "/v1/blobs", body, headers, BLOB_TIMEOUT_S)
+            return self._call("POST", route, body, headers, BLOB_TIMEOUT_S)
 
     @contextmanager
     def blob(self, cid: str, source: str | None) -> Generator[tuple[int, Iterator[bytes]]]:

@@ -4,11 +4,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from coterie.cluster.diagnosis.images import describe_task_images, find_image_rejection
 from coterie.cluster.views import ObstacleView
 from coterie.formats.humanize import NAMES_MAX, format_binary_size, format_names
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import CONTAINERS_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_PLANNING_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
@@ -99,15 +100,16 @@ def find_obstacles(
 def explain_placement(claim: ClaimRecord, replica: ReplicaQueries) -> str:
     """Explain why a job went to its machine, from what that machine recorded in its claim."""
     placement, name_of = claim.op.placement, replica.members.get_name
-    if placement is None:
-        return ""
-    summary = f"{name_of(claim.author)} ranked {placement.rank} of {placement.member_count} by Hamming distance"
     run = replica.runs.get(claim.op.run)
+    images = describe_task_images(replica, spec) if run and (spec := run.specs.get(claim.op.task)) else []
+    if placement is None:
+        return "\n".join(images)
+    summary = f"{name_of(claim.author)} ranked {placement.rank} of {placement.member_count} by Hamming distance"
     preferred = dict(run.submission.op.preferred).get(claim.op.task) if run and run.submission else None
     if preferred and claim.op.attempt == 1:
         summary += f", with {name_of(preferred)} moved to the front because it ran the job for the same tree"
     reasons = (" ".join((name_of(peer), *reason.split())) for peer, reason in placement.passed_over)
-    return "\n".join((summary, *reasons))
+    return "\n".join((*images, summary, *reasons))
 
 
 def _explain_unavailable(replica: ReplicaQueries, peer: PeerId, free: int) -> str:
@@ -163,8 +165,11 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
         if machine is None or not request:
             return reason
         return f"{reason} (a job can have {_describe_amounts(machine.per_job, request)})"
+    if reason := find_image_rejection(replica, peer, spec):
+        return reason
     if not capacity.offers(peer, spec.labels):
-        return "runs a release before 0.3.0, which would execute this job incorrectly"
+        release = "0.5.0" if IMAGE_PLANNING_LABEL in spec.labels else "0.3.0"
+        return f"runs a release before {release}, which would execute this job incorrectly"
     reason = capacity.get_policy_rejection(peer, facts)
     reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
     return f"policy: {reason}" if reason else format_limits(reached_limits)
@@ -201,7 +206,9 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
     if not workers:
         return "no machine has the `work` role: invite one with that role"
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
-        if any(replica.capacity.offers(peer, view.spec.requested_labels) for peer in workers):
+        if offering := [peer for peer in workers if replica.capacity.offers(peer, view.spec.requested_labels)]:
+            if any(find_image_rejection(replica, peer, view.spec) for peer in offering):
+                return f"no machine has its image ready: see `coterie workflow explain {run.id}`"
             return "the machines that offer its labels run an older release: upgrade one of them"
         reason = f"no machine offers the labels {', '.join(view.spec.requested_labels)}"
         gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""

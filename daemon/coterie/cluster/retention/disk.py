@@ -38,6 +38,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
     "work": ("running jobs", "job_disk"),
     "actions": ("downloaded actions", "the latest versions of each"),
     "images": (IMAGES, "`disk` in the `keep` setting; images for 14 days, and layers for 7"),
+    "job-images": ("images of labels", "until no label or unfinished run has them"),
     "mirrors": ("repository mirrors", "`days` in the `keep` setting"),
     "local": ("runs of `coterie run`", "the last 20"),
     "local-work": ("runs of `coterie run`", "the last 20"),

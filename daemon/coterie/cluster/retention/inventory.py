@@ -8,6 +8,7 @@ import structlog
 import trio
 
 from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.job_images.store import JobImageStore
 from coterie.actions.runner.spares import Spares
 from coterie.cluster.retention.eviction import RetentionLimits
 from coterie.cluster.retention.gc_roots import find_required_blobs
@@ -97,7 +98,9 @@ class Inventory:
     spares: Spares | None = None
     """The spare copies of a running daemon."""
     images: ImageSpace | None = None
+    job_images: JobImageStore | None = None
     _evictable_bytes: int = 0
+    _job_image_bytes: int = 0
 
     async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
@@ -110,6 +113,9 @@ class Inventory:
         if self.is_configured:
             self.release_legacy_data()
         needed |= self.blobs.get_pinned()
+        if self.job_images is not None:
+            needed |= (layers := set(self.job_images.read_index().blobs))
+            self._job_image_bytes = self.job_images.measure() + sum(blob.bytes for blob in stored if blob.cid in layers)
         sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
         evictable = [blob for blob in idle if blob.cid not in sources]
         self.stored_bytes = sum(blob.bytes for blob in stored)
@@ -129,9 +135,13 @@ class Inventory:
         return RetentionLimits(days, bytes_max and bytes_max - min(self._image_bytes, int(bytes_max * IMAGES_SHARE)))
 
     def compute_image_bytes_max(self) -> int | None:
-        """Return the space for images: their share of the size limit, or more if the blobs leave more."""
+        """Return the space for container images: what the images of jobs leave of the share that all images have.
+
+        That share grows if the blobs leave more of the size limit.
+        """
         bytes_max = self.limits(self._measure_available() + self._evictable_bytes).bytes_max
-        return bytes_max and max(int(bytes_max * IMAGES_SHARE), bytes_max - self._evictable_bytes)
+        bytes_max = bytes_max and max(int(bytes_max * IMAGES_SHARE), bytes_max - self._evictable_bytes)
+        return bytes_max and max(0, bytes_max - self._job_image_bytes)
 
     def compute_spare_bytes_max(self) -> int:
         """Return the space for spare copies: what the blobs and images of the last scan leave of the size limit."""
@@ -142,7 +152,7 @@ class Inventory:
 
     @property
     def _image_bytes(self) -> int:
-        return self.images.size_bytes if self.images else 0
+        return (self.images.size_bytes if self.images else 0) + self._job_image_bytes
 
     def _measure_available(self) -> int:
         return self.free_bytes() + (self.spares.size_bytes if self.spares else 0) + self._image_bytes

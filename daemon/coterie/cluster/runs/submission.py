@@ -28,10 +28,12 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.authority.approval import split_approvers
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
+from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
-from coterie_protocols.sync.messages import DISK, PACKED_TREES_VERSION, QUEUED
+from coterie_protocols.sync.messages import DISK, IMAGES_VERSION, PACKED_TREES_VERSION, QUEUED
 from coterie_protocols.workflow.authority.environment_rules import Rules
 from coterie_protocols.workflow.authority.environments import (
     build_gates,
@@ -55,6 +57,7 @@ from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.planning.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.planning.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_inputs
+from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.planning.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.planning.static_contexts import (
@@ -318,7 +321,7 @@ def plan_submission(
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
-        submission = restrict_environments(submission, authority)
+        submission = _pin_images(restrict_environments(submission, authority), replica)
         gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
     plan, protected = submission.plan, find_protected_jobs(submission, run_values.rules)
     inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
@@ -332,12 +335,32 @@ def plan_submission(
         placement=request.placement,
         guarantee=request.care,
         retries=request.retries,
-        tasks=scope_tasks(build_task_specs(plan, request.placement, gates, options, protected), submission),
+        tasks=scope_tasks(build_task_specs(plan, request.placement, gates, submission.options, protected), submission),
         group=scope_group(build_group(plan.concurrency), submission),
         trigger_key=trigger_key,
     )
     op = attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
     return attach_large_inputs(op, submission, blobs, replica)
+
+
+def _pin_images(submission: Submission, replica: ReplicaQueries) -> Submission:
+    """Give a run the current images. Raise UserError if an older release could approve one of its jobs.
+
+    An approver writes the tasks that replace a gate, and an older one would not require their images.
+    """
+    submission = pin_images(submission, read_image_record(replica.coterie.get_notes(IMAGES_TOPIC)).labels)
+    members, approvers = replica.members, set[PeerId]().union(*submission.approvers.values())
+    if submission.options.images and approvers:
+        has_people = any(approver not in members for approver in split_approvers(list(approvers))[0])
+        older = members.find_older_than(IMAGES_VERSION)
+        if names := [
+            members.get_name(peer) for peer in older if peer in approvers or (has_people and members.may_vouch(peer))
+        ]:
+            raise UserError(
+                f"the run uses an image, but these approvers have an older release: {', '.join(sorted(names))}",
+                "upgrade them, or remove the image: coterie image list",
+            )
+    return submission
 
 
 def get_next_run_number(request: SubmitRequest, replica: ReplicaQueries) -> int:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import EXPANSION_LABEL, IMPLICIT_LABELS
+from coterie_protocols.names import EXPANSION_LABEL, IMAGE_PLANNING_LABEL, IMPLICIT_LABELS
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.resources import (
@@ -42,6 +42,7 @@ from coterie_protocols.scheduling.tasks.task import ClaimRecord
 from coterie_protocols.sync.messages import (
     DISK,
     FINALITY_VERSION,
+    IMAGES_VERSION,
     PACKED_TREES_VERSION,
     RUNNER_LABELS_VERSION,
     RUNNING,
@@ -291,6 +292,7 @@ class Candidates:
         if not IMPLICIT_LABELS.isdisjoint(labels) and peer != self.me:
             announcement = self.presence.get_status(peer).announcement
             version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
+            version_min = IMAGES_VERSION if IMAGE_PLANNING_LABEL in labels else version_min
             if announcement is not None and announcement.version < version_min:
                 return False
         own = self.get_labels(peer)

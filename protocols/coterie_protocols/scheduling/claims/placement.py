@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from coterie_protocols.clock.placement import PASSED_OVER_MAX, PASSED_OVER_REASON_CHARS_MAX, PlacementRecord
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import IMPLICIT_LABELS
+from coterie_protocols.names import IMAGE_LABEL_PREFIX, IMPLICIT_LABELS
 from coterie_protocols.resources import Resources
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.open_tasks import OpenTask
@@ -34,7 +34,10 @@ def _explain_ineligible(candidates: Candidates, task: OpenTask, peer: PeerId) ->
     if not candidates.presence.is_alive(peer):
         return "was offline"
     if missing := sorted(label for label in task.labels if not candidates.offers(peer, frozenset({label}))):
-        return "ran an older release" if IMPLICIT_LABELS.issuperset(missing) else f"did not offer {', '.join(missing)}"
+        if IMPLICIT_LABELS.issuperset(missing):
+            return "ran an older release"
+        named = [label for label in missing if not label.startswith(IMAGE_LABEL_PREFIX)]
+        return f"did not offer {', '.join(named)}" if named else "did not have the job's image"
     if rejection := candidates.get_policy_rejection(peer, task.facts):
         return f"rejected it by policy: {rejection}"
     if candidates.get_reached_limits(peer, task.member, DISK, RUNNING):

@@ -13,6 +13,7 @@ from typing import Final
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.names import EXPANSION_LABEL, RELEASE_LABEL
 from coterie_protocols.results import expand_with_dependents
 from coterie_protocols.scheduling.authority.approval import KEPT_EXPANSION, get_gate, is_fork_request
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
@@ -203,9 +204,10 @@ def _repeats_deployment(run: Run, previous: Run, rerun: Rerun, deployments: set[
 
 def _describe_work(op: Submit) -> tuple[object, ...]:
     """Return what determines the results of a run. A rerun may change how its tasks are queued and protected."""
+    reserving = RELEASE_LABEL, EXPANSION_LABEL  # all releases must agree, so any other label is part of the work
     tasks = [
         (
-            (task.id, task.job, task.needs, task.requested_labels, task.role),
+            (task.id, task.job, task.needs, [label for label in task.labels if label not in reserving], task.role),
             (task.deferred, task.conditional, task.continue_on_error, task.omitted),
         )
         for task in op.tasks

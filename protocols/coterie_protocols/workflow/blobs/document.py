@@ -132,6 +132,7 @@ def _parse_options(value: object) -> RunOptions:
         offered_labels=fields.strings("offered_labels", ENTRIES_MAX),
         has_rules_v3=fields.flag("current_rules"),
         name_style=fields.text("name_style") if fields.has("name_style") else "",
+        images=values.parse_string_map(fields, "images") if fields.has("images") else {},
     )
 
 

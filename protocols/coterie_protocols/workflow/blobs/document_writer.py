@@ -59,6 +59,7 @@ def _serialize_options(options: RunOptions) -> JsonObject:
         "offered_labels": list(options.offered_labels),
         "current_rules": options.has_rules_v3,
         **({"name_style": options.name_style} if options.name_style else {}),
+        **({"images": _serialize_string_map(options.images)} if options.images else {}),
     }
 
 

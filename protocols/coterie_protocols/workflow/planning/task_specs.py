@@ -32,6 +32,12 @@ from coterie_protocols.workflow.model import (
 from coterie_protocols.workflow.planning.call_tasks import split_call
 from coterie_protocols.workflow.planning.calls import resolve_call
 from coterie_protocols.workflow.planning.cleanup_jobs import may_run_after_cancellation
+from coterie_protocols.workflow.planning.job_images import (
+    has_unknown_labels,
+    list_job_images,
+    require_images,
+    reserve_for_images,
+)
 from coterie_protocols.workflow.planning.job_names import format_job_name
 from coterie_protocols.workflow.planning.matrix_jobs import DEFERRED
 from coterie_protocols.workflow.planning.run_options import matches_matrix, will_run
@@ -84,6 +90,8 @@ def build_task_specs(
                 )
             jobs = tuple(job for job in plan.jobs if will_run(job, options))
             task = _build_whole_run_task(replace(plan, jobs=jobs))
+            images = options.images.values() if has_unknown_labels(plan) else list_job_images(task.labels, options)
+            task = require_images(task, images)
             needs_current_release = not options.has_rules_v3 and _find_affected_jobs(plan, options)
             return (_require_current_release(task) if needs_current_release else task,)
         case _:
@@ -111,7 +119,7 @@ def build_job_tasks(
         for job in combinations:
             gate_id = job.id if job.deferred else format_placeholder_id(job.id)
             tasks += _build_gate_or_tasks(job, gates, options, gate_id)
-    return _limit_names(tasks, options)
+    return _complete_tasks(tasks, options)
 
 
 def build_matrix_tasks(
@@ -126,7 +134,11 @@ def build_matrix_tasks(
         is_affected = is_incomplete or _depends_on_options(job, options)
         job_tasks = _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
         tasks += map(_require_current_release, job_tasks) if is_affected and not options.has_rules_v3 else job_tasks
-    return _limit_names(tasks, options)
+    return _complete_tasks(tasks, options)
+
+
+def _complete_tasks(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:
+    return _limit_names([reserve_for_images(task, options) for task in tasks] if options.images else tasks, options)
 
 
 def _limit_names(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:

@@ -12,6 +12,7 @@ from coterie.actions.runner.job_helpers.tools.node import Node
 from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed
 from coterie.actions.sandbox.hosted_paths import HOSTED_TOOL_CACHE
+from coterie.actions.sandbox.image_programs import find_image_program
 from coterie.actions.sandbox.isolation.job_processes import JobCommand
 from coterie.system.locations import get_home_dir
 
@@ -25,9 +26,10 @@ async def find_node(step: StepContext, major: int, env: Mapping[str, str]) -> st
     selected = step.job.nodes
     if major not in selected:
         versions: dict[str, str] = {}
-        candidates = [*_iter_node_candidates(step.job.config.base_env.get("PATH", ""))]
+        workspace, base_path = step.job.config.workspace, step.job.config.base_env.get("PATH", "")
+        candidates = [*_iter_node_candidates(base_path, workspace.image_root)]
         # A `node` that the job added to its PATH may be old, so it is used only if the host's PATH has none.
-        for node in candidates or filter(None, [await search_job_path("node", env)]):
+        for node in candidates or filter(None, [await search_job_path("node", env, workspace)]):
             versions[node] = await _query_version(step, node, env)
             if _parse_major(versions[node]) >= major:
                 selected[major] = node
@@ -51,8 +53,11 @@ async def _download_node(step: StepContext, major: int, older: Mapping[str, str]
     return node
 
 
-def _iter_node_candidates(host_path: str) -> Iterator[str]:
+def _iter_node_candidates(host_path: str, image_root: str) -> Iterator[str]:
     """Yield the `node` on the host's PATH, then those of version managers, newest first."""
+    if image_root:
+        yield from filter(None, [find_image_program(image_root, "node", host_path)])
+        return
     first = shutil.which("node", path=host_path)
     if first is None:
         return

@@ -17,6 +17,7 @@ from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.spares import JobSpares
 from coterie.actions.runner.steps.environment_files import PATH_BYTES_MAX
+from coterie.actions.sandbox.image_programs import find_image_program
 from coterie.actions.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.node.ports.tasks import ArtifactStore
@@ -147,9 +148,11 @@ class BuiltInAction:
 _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")
 
 
-async def search_job_path(name: str, variables: Mapping[str, str]) -> str | None:
+async def search_job_path(name: str, variables: Mapping[str, str], workspace: Workspace) -> str | None:
     """Find a program on a step's PATH, which may have millions of entries or an unresponsive file system."""
     search_path = variables.get("PATH", "")[:PATH_BYTES_MAX]
+    if root := workspace.image_root:
+        return await trio.to_thread.run_sync(find_image_program, root, name, search_path, abandon_on_cancel=True)
     return await trio.to_thread.run_sync(lambda: shutil.which(name, path=search_path), abandon_on_cancel=True)
 
 

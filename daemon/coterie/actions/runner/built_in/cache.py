@@ -169,7 +169,7 @@ async def _pack(call: ActionCall, key: str) -> bool:
 
 
 async def _choose_compression(call: ActionCall) -> str:
-    zstd = find_archiver("zstd") if call.container else await search_job_path("zstd", call.variables)
+    zstd = find_archiver("zstd") if call.container else await search_job_path("zstd", call.variables, call.workspace)
     return "zstd" if zstd else "gzip"
 
 

@@ -87,7 +87,7 @@ async def _check_out(call: ActionCall) -> None:
 
 async def _copy_source(call: ActionCall, source: Path) -> str:
     """Copy the source tree to the job. Its plain files are needed only for Git LFS, or on a machine without git."""
-    has_git = await search_job_path("git", call.host_variables)
+    has_git = await search_job_path("git", call.host_variables, call.workspace)
     uses_pack = has_git and not get_lenient_boolean_input(call, "lfs")
     bytes_max = await trio.to_thread.run_sync(measure_history, source) if uses_pack else None
     return await copy_to_job(call, source, "source", bytes_max)

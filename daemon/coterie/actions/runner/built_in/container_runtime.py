@@ -41,7 +41,7 @@ def find_archiver(name: str) -> str | None:
 
 def prepare_runtime(directory: Path) -> list[str]:
     """Create `directory` with the start scripts, and return the volumes that a container needs for PYTHON."""
-    loader, library_dirs = _locate_libraries()
+    loader, library_dirs = locate_libraries()
     if not loader:
         return []
     python = os.path.realpath(sys.executable)
@@ -68,7 +68,7 @@ def prepare_runtime(directory: Path) -> list[str]:
     return [f"{directory}:{_GENERATED_DIR}:ro", *mounts]
 
 
-def _locate_libraries() -> tuple[str, list[str]]:
+def locate_libraries() -> tuple[str, list[str]]:
     """Return this process's dynamic loader (empty if it has none) and the directories of Python's libraries."""
     lines = Path("/proc/self/maps").read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     files = dict.fromkeys(line[line.index("/") :].removesuffix(" (deleted)") for line in lines if "/" in line)

@@ -145,7 +145,7 @@ def _find_user_plugins() -> dict[str, str]:
     return {file.name: os.path.realpath(file) for file in files if os.path.isfile(file) and os.access(file, os.X_OK)}
 
 
-def _find_system_plugin(file_name: str) -> str | None:
+def find_system_plugin(file_name: str) -> str | None:
     return shutil.which(file_name, path=":".join(_SYSTEM_PLUGIN_DIRS))
 
 
@@ -169,7 +169,7 @@ def has_plugin(name: str, search_path: str, *, has_own_engine: bool) -> bool:
     """Return whether `docker NAME` works in a step."""
     file_name = f"docker-{name}"
     client = find_client(search_path, has_own_engine=has_own_engine)
-    return file_name in client.plugins or _find_system_plugin(file_name) is not None
+    return file_name in client.plugins or find_system_plugin(file_name) is not None
 
 
 def find_client(search_path: str, *, has_own_engine: bool) -> DockerClient:
@@ -177,7 +177,7 @@ def find_client(search_path: str, *, has_own_engine: bool) -> DockerClient:
     user_plugins, compose = _find_user_plugins(), shutil.which(_COMPOSE, path=search_path)
     plugins, commands = {name: _format_call(path) for name, path in user_plugins.items()}, dict[str, str]()
     if _COMPOSE not in plugins:
-        if plugin := _find_system_plugin(_COMPOSE):
+        if plugin := find_system_plugin(_COMPOSE):
             plugins[_COMPOSE] = _format_call(plugin)
         elif compose:
             plugins[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(compose)

@@ -4,7 +4,7 @@ Source: github.com/actions/runner-images, images/ubuntu.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 PYTHON_SHIMS_DIR: Final = "pythons/shims"
@@ -86,6 +86,7 @@ _NOT_FOUND: Final = re.compile(
     r"|\bspawn(?:Sync)? ([\w.+-]{1,40}) ENOENT"
 )
 """How shells, `make`, `env`, GitHub's toolkit and Node.js report a missing program."""
+_UBUNTU_LABEL: Final = re.compile(r"ubuntu-[\w.-]{1,40}")
 _NOT_FOUND_MARKERS: Final = ("not found", "No such file", "Unable to locate", "ENOENT")
 
 
@@ -98,3 +99,13 @@ def explain_missing_programs(output: str) -> Iterator[str]:
             yield f"GitHub's runners have {name} preinstalled; on this machine, run `apt install {PACKAGES[name]}`."
         elif name in DOWNLOAD_PAGES:
             yield f"GitHub's runners have {name} preinstalled; to install it here, see {DOWNLOAD_PAGES[name]}."
+
+
+def recommend_image(instructions: Collection[str], labels: Sequence[str], is_in_image: bool) -> list[str]:
+    """Return the hints for a job with these labels, given the `instructions` for its missing programs."""
+    if not instructions:
+        return []
+    if is_in_image:
+        return ["The job's image lacks a program that GitHub's runners have: add it, or install it in a step."]
+    label = next((label for label in labels if _UBUNTU_LABEL.fullmatch(label)), "LABEL SOURCE")
+    return [*instructions, f"Or give this job the same tools on every machine: `coterie image set {label}`."]

@@ -95,7 +95,7 @@ class JobLauncher:
         timeout = request.job.timeout_minutes  # an expression cannot be evaluated before the job is set up
         minutes = timeout if isinstance(timeout, int | float) and timeout > 0 else settings.limits.job_minutes
         with trio.move_on_after(minutes * 60) as limit, request.cancellation.interruptible() as wait:
-            if settings.offers_sudo:
+            if settings.offers_sudo and request.image is None:
                 isolation = await self.sandboxes.overlay.apply_to(
                     isolation, self.supervisors, self.work_dir, log.handle_line
                 )
@@ -129,6 +129,11 @@ class JobLauncher:
             devices=gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics),
             awaits_paths=isolation.level != "host",
         )
+        if request.image is not None:
+            from coterie.actions.runner.job_images.layout import add_image  # lazy: it would delay other local runs
+
+            log.handle_line(f"Image: {request.image.digest}")
+            confinement = await trio.to_thread.run_sync(add_image, confinement, request.image, settings)
         images = ImageAccess(self.image_dir, authority, request.cache_access, masker, log.handle_line, trace)
         async with AsyncExitStack() as stack:
             exchange = stack.enter_context(ExchangeDirectory(workspace.files))
@@ -137,7 +142,7 @@ class JobLauncher:
                 job_processes(self.supervisors, settings.grace, confinement, request.kill_switch)
             )
             # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before it has all paths.
-            env, container_env = self._prepare_environments(request, isolation, gpus, log.handle_line)
+            env, container_env = self._prepare_environments(request, isolation, confinement, gpus, log.handle_line)
             engine = await trio.to_thread.run_sync(self._search_machine, request, confinement)
             engine = await engine_stack.enter_async_context(prepare_engine(request.job, engine, images))
             actions.has_own_engine, token_files = engine.is_builder, engine.confinement.token_files
@@ -148,7 +153,7 @@ class JobLauncher:
             log.handle_line(f"Network: {confinement.network_description}")
             if confinement.awaits_paths:
                 await processes.send_paths(engine.confinement)
-                if not confinement.overlay_dirs:
+                if not confinement.overlay_dirs and request.image is None:
                     env = {**env, **link_toolchains(workspace, token_files)}
             # The clients of the machine's engine are subject to the job's disk quota, but are otherwise trusted.
             client_confinement = Confinement(
@@ -230,11 +235,20 @@ class JobLauncher:
         return outcome
 
     def _prepare_environments(
-        self, request: JobRequest, isolation: Isolation, gpus: GpuAccess, write: Callable[[str], None]
+        self,
+        request: JobRequest,
+        isolation: Isolation,
+        confinement: Confinement,
+        gpus: GpuAccess,
+        write: Callable[[str], None],
     ) -> tuple[Mapping[str, str], Mapping[str, str]]:
         """Return the variables of a job's steps and of its containers, and write the files that they refer to."""
         settings, workspace = self.settings, request.config.workspace
         mirrors, env = settings.mirrors, request.config.base_env
+        if request.image is not None:
+            from coterie.actions.runner.job_images.layout import build_image_environment
+
+            env = build_image_environment(request.image, confinement, settings.env)
         if isolation.confinement.is_strict or request.config.submission.git.is_shadow:
             mirrors = mirrors.without_credentials()
             env = withhold_proxy_credentials(env, settings.env_patterns, write)

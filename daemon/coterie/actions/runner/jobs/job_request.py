@@ -16,6 +16,7 @@ from coterie_protocols.workflow.authority.job_access import FULL_CACHE_ACCESS, C
 from coterie_protocols.workflow.model import PlannedJob
 
 if TYPE_CHECKING:
+    from coterie.actions.runner.job_images.store import UnpackedImage
     from coterie.node.ports.debugger import Debugger
     from coterie.node.ports.job_api import JobApi
     from coterie.node.ports.relay import PermissionResolver, TokenIssuer
@@ -41,3 +42,5 @@ class JobRequest:
     """The API through which the job submits worker tasks. Only a daemon has one."""
     tokens: "TokenIssuer | None" = None
     """The source of `github.token`. Only a daemon has one."""
+    image: "UnpackedImage | None" = None
+    """The image that the job runs in. `JobRunner` sets it."""

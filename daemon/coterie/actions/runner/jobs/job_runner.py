@@ -1,14 +1,15 @@
 """Runs individual jobs on this machine, each in a separate workspace."""
 
 import json
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Generator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from coterie.actions.runner.containers.engines import EngineProvider
+from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, JobImageStore, UnpackedImage
 from coterie.actions.runner.jobs.contexts import (
     NEEDS_FILE,
     JobAttempt,
@@ -32,8 +33,10 @@ from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.actions.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, make_workspace
 from coterie.system.disk import translate_disk_errors
+from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.planning.job_images import list_job_images
 
 
 class JobRunner:
@@ -53,6 +56,7 @@ class JobRunner:
         self.settings = settings
         self._work_dir = work_dir
         self.image_dir = settings.image_dir or work_dir.with_name("images")
+        self.job_images = JobImageStore(settings.job_image_dir or work_dir.with_name(JOB_IMAGES_DIR))
         self._workspaces = Workspaces(work_dir)
         self._removal = WorkspaceCleaner(work_dir, defer_large_removals)
         groups = None if settings.job_limits == ResourceLimits() else find_control_groups()
@@ -124,13 +128,40 @@ class JobRunner:
     async def run(self, request: JobRequest) -> JobOutcome:
         """Run the job. No process or file remains after it returns or is cancelled.
 
-        Raise DiskFailed on disk errors, and DeniedByPolicy if the job needs a sandbox that this machine lacks.
+        Raise DiskFailed on disk errors, and DeniedByPolicy if the job needs a sandbox or image that is missing here.
         """
         isolation = await self._sandboxes.select_isolation(self.settings, request.config.submission)
-        with self._workspaces.allocate() as workspace, self.spares.suspend_preparation():
+        with (
+            self.use_image(request, isolation) as image,
+            self._workspaces.allocate() as workspace,
+            self.spares.suspend_preparation(),
+        ):
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
                 workspace = workspace.with_fixed_paths(request.config.submission.git.repository)
-            return await self._run_in_workspace(replace(request, config=replace(request.config, workspace=workspace)))
+            config = replace(request.config, workspace=replace(workspace, image_root=image.root if image else ""))
+            return await self._run_in_workspace(replace(request, config=config, image=image))
+
+    @contextmanager
+    def use_image(self, request: JobRequest, isolation: Isolation) -> Generator[UnpackedImage | None]:
+        """Yield the image of a job, if it has one. Raise DeniedByPolicy if this machine cannot provide it."""
+        ids = list_job_images(request.job.labels, request.config.submission.options)
+        if not ids or request.job.container is not None:
+            yield None
+            return
+        with self.job_images.use(self.job_images.read_index().ready.get(ids[0])) as image:
+            if image is None or isolation.level != "bwrap":
+                raise DeniedByPolicy("it does not have the job's image ready (see `coterie image list`)")
+            yield image
+
+    @asynccontextmanager
+    async def open_scratch_workspace(self) -> AsyncGenerator[Workspace]:
+        """Yield a new workspace for a sandbox that runs no job."""
+        with self._workspaces.allocate() as workspace:
+            try:
+                make_workspace(workspace)
+                yield workspace
+            finally:
+                await self._removal.remove(workspace)
 
     async def _run_in_workspace(self, request: JobRequest) -> JobOutcome:
         config, workspace = request.config, request.config.workspace

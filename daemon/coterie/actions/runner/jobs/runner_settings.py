@@ -52,6 +52,8 @@ class RunnerSettings(SandboxSettings):
     containers: EngineChoice = "auto"
     image_dir: Path | None = None
     """The directory of the image stores for the engines of jobs. The default is next to the work directory."""
+    job_image_dir: Path | None = None
+    """The directory of the images in which jobs run. The default is next to the work directory."""
     uses_registry_logins: bool = False
     """Whether the images of trusted, sandboxed jobs are pulled with the logins of this process's user."""
     niceness: int = 0

@@ -128,8 +128,10 @@ def build_demand(
     )
 
 
-def describe_machine(settings: RunnerSettings, isolation: str, key: SigningKey) -> dict[str, str]:
+def describe_machine(settings: RunnerSettings, isolation: str, key: SigningKey, image: str = "") -> dict[str, str]:
     """Return the digests of the release, the platform and the settings that steps can see.
+
+    The digest of the job's `image` takes the place of the machine's distribution.
 
     Every member can read a digest, and could test guesses of a password against it. A machine that passes variables
     or credentials to its jobs therefore adds its key, and shares results only with itself.
@@ -142,7 +144,7 @@ def describe_machine(settings: RunnerSettings, isolation: str, key: SigningKey) 
         text = hmac.new(key.seed, b"coterie/reuse/1\n" + text.encode(), hashlib.sha256).hexdigest()
     return {
         "release of Coterie": digest_input(_describe_release()),
-        "platform": digest_input([_describe_platform(), isolation]),
+        "platform": digest_input([[platform.machine(), image] if image else _describe_platform(), isolation]),
         "machine settings": digest_input(text),
     }
 

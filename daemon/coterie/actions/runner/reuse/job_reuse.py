@@ -77,7 +77,9 @@ class JobReuse:
         if obstacle := obstacle or ("debug logging is on" if "debug" in build_runner_context(request.config) else ""):
             self._record = ReuseRecord(state, note=obstacle)
             return await self.jobs.run(request)
-        machine = describe_machine(self.jobs.settings, (await self.jobs.find_isolation()).level, self.key)
+        isolation = await self.jobs.find_isolation()
+        with self.jobs.use_image(request, isolation) as image:
+            machine = describe_machine(self.jobs.settings, isolation.level, self.key, image.digest if image else "")
         demand = build_demand(request, workflow, default, machine, earlier.tree)
         contexts, verdict = build_external_contexts(request.config, request.job), _CANCELLED
         if earlier.is_enabled:

@@ -7,7 +7,7 @@ import os
 import shlex
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from coterie.actions.runner.steps.environment_files import PATH_BYTES_MAX
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.actions.sandbox.image_programs import find_image_program
 from coterie.actions.sandbox.isolation.job_processes import JobCommand
 
 _ARGUMENTS: Final = {
@@ -81,8 +82,11 @@ async def _prepare_command(step: StepContext, text: str, shell: str | None, sear
                 shell or "sh", exchange.get_path(name), search_path, find=lambda program, _: program
             )
         # Search in a thread: steps control PATH, which may have thousands of entries or an unresponsive file system.
-        path = exchange.get_path(name)
-        command = await trio.to_thread.run_sync(build_shell_command, shell, path, search_path, abandon_on_cancel=True)
+        path, root = exchange.get_path(name), step.job.config.workspace.image_root
+        find = partial(find_image_program, root) if root else find_program
+        command = await trio.to_thread.run_sync(
+            build_shell_command, shell, path, search_path, find, abandon_on_cancel=True
+        )
         return command if shell is None else _defer_lookup_to_job(shell, command)
     except (BadShell, UnexpectedFile) as error:
         raise JobStepFailed(str(error)) from None

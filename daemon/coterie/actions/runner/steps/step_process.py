@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from coterie.actions.runner.files.exchange import UnexpectedFile
+from coterie.actions.runner.jobs.hosted_tools import recommend_image
 from coterie.actions.runner.output.step_records import StepOutput
 from coterie.actions.runner.output.workflow_commands import CommandReader
 from coterie.actions.runner.steps.attestation_subjects import AttestationSubjects
@@ -81,7 +82,9 @@ async def run_process(
         files.remove()
     if not exit_.ok:
         is_on_host = run is None and job.resources.containers.job is None
-        hints = (*reader.explanations, *(reader.missing_programs if is_on_host else ()))
+        missing = reader.missing_programs if is_on_host else {}
+        is_in_image = bool(job.config.workspace.image_root)
+        hints = (*reader.explanations, *recommend_image(missing, job.definition.labels, is_in_image))
         for hint in hints:
             step.write(hint)
         raise JobStepFailed(" ".join((_describe_exit(exit_), *hints)), already_logged=True)

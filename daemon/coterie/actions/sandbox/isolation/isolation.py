@@ -17,6 +17,7 @@ from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE,
 from coterie.actions.sandbox.isolation.host_homes import find_host_homes
 from coterie.actions.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
+from coterie.actions.sandbox.processes.image_root import ImageLayout
 from coterie.actions.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
@@ -134,6 +135,7 @@ class Confinement:
     """Whether `JobProcesses.send_paths` completes the sandbox, so that the search for paths overlaps with set-up."""
     account: str = ""
     is_strict: bool = False
+    image: ImageLayout | None = None
     firewall_program: str | None = None
     reachable: tuple[Destination, ...] = ()
     divert_program: str | None = None

@@ -38,7 +38,7 @@ from coterie_protocols.policy import SandboxGap
 
 UNTRUSTED_DECLINED: Final = "; jobs from forks and Dependabot are declined"
 """Starts the part of an isolation's description that says why the strict sandbox is unavailable."""
-_CERTIFICATE_VARIABLES: Final = (
+CERTIFICATE_VARIABLES: Final = (
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
     *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
 )
@@ -92,7 +92,7 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
     search_path, homes = env.get("PATH", ""), get_user_homes()
     base = build_confinement(settings, work_dir, search_path, is_strict=True)
     programs = (find_installation_root(entry) for entry in search_path.split(":") if entry.startswith("/"))
-    certificates = (env[name] for name in _CERTIFICATE_VARIABLES if env.get(name, "").startswith("/"))
+    certificates = (env[name] for name in CERTIFICATE_VARIABLES if env.get(name, "").startswith("/"))
     # A PATH directory in a home has the owner's own scripts, unless it is part of a toolchain.
     shared = {
         path

@@ -28,6 +28,7 @@ import time
 
 from coterie.actions.sandbox.network.network_config import NetworkPlan
 from coterie.actions.sandbox.network.private_network import PrivateNetwork
+from coterie.actions.sandbox.processes.image_root import ImageLayout
 from coterie.actions.sandbox.processes.landlock import apply_landlock
 from coterie.actions.sandbox.processes.limits import LimitEnforcer
 from coterie.actions.sandbox.processes.masking import list_private_paths
@@ -227,6 +228,7 @@ def confine(
     awaits_paths: bool,
     account: str,
     is_strict: bool,
+    image: ImageLayout | None,
     limits: tuple[float, int, int, int, int],
 ) -> LimitEnforcer:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
@@ -268,6 +270,7 @@ def confine(
                 account=account,
                 layers_dir=layers_dir,
                 shifted_root=shifted_root,
+                image=image,
             )
             layers.append(layers_fd)
             pin_proc()

@@ -17,6 +17,7 @@ import struct
 from collections.abc import Callable
 
 from coterie.actions.sandbox.network.private_network import PrivateNetwork, build_resolv_conf
+from coterie.actions.sandbox.processes.image_root import ImageLayout, enter_image
 from coterie.actions.sandbox.processes.landlock import scope_abstract_sockets
 from coterie.actions.sandbox.processes.masking import Masks
 from coterie.actions.sandbox.processes.overlayfs import (
@@ -123,6 +124,7 @@ def enter_sandbox(
     layers_dir: str,
     account: str = "",
     shifted_root: ShiftedRoot | None = None,
+    image: ImageLayout | None = None,
 ) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -137,7 +139,7 @@ def enter_sandbox(
     `read_paths` is called as late as possible, and can add read-only paths to `shown`.
 
     Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
-    the caller can measure them. `account` is the line of /etc/passwd for the job's user.
+    the caller can measure them. `account` is the line of /etc/passwd for the job's user. An `image` becomes the root.
     """
     is_root = os.geteuid() == 0
     if not private_network:
@@ -152,7 +154,8 @@ def enter_sandbox(
     make_read_only(layers := clone_tree(layers_dir))
     home = [_HOME_DIR] if _HOME_DIR in hidden else []
     hidden = [path for path in hidden if path != _HOME_DIR]
-    _build_mounts(
+    image_overlay = image and create_overlay(image[0], f"{layers_dir}/image")
+    job_paths = _build_mounts(
         job_dir,
         tmp,
         shown,
@@ -166,6 +169,8 @@ def enter_sandbox(
     if private_network:
         private_network.wait_until_active()
     mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
+    if image and image_overlay:
+        enter_image(image_overlay, image, job_paths, account)
     if shifted_root:
         shifted_root.enter()
     elif is_root:
@@ -193,7 +198,8 @@ def _build_mounts(
     create_masks: Callable[[tuple[str, ...]], Masks],
     has_gateway: bool,
     has_users: bool,
-) -> None:
+) -> list[str]:
+    """Return the paths that belong to this job in particular."""
     overlay_dirs, skeleton_dir, layers_dir = overlay_config
     system_dirs = [path for path in overlay_dirs if path not in shown]
     overlays: dict[str, int] = {}
@@ -216,6 +222,7 @@ def _build_mounts(
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
     spare_disk = create_empty_tree(f"{layers_dir}/mnt")
     more_shown, aliases, extra_devices, masked = read_paths()
+    job_paths = [job_dir, *set(more_shown).difference(shown), *(alias for _, alias in aliases)]
     shown, devices = [*shown, *more_shown], [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     # Root copies devices. An unused clone would be expensive, because closing it waits for an RCU grace period.
     originals = {path: os.open(path, os.O_PATH) for path in devices if os.geteuid() == 0 and _is_device(path)}
@@ -266,6 +273,7 @@ def _build_mounts(
             make_read_only(path, recursive=False)
     if private_root is not None:
         enter_private_root(private_root)
+    return job_paths
 
 
 def _open_spare_disk(tree: int) -> None:

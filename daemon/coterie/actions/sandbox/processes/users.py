@@ -72,6 +72,19 @@ def _create_nested_namespace(subordinate: SubordinateIds) -> int:
     return create_user_namespace(users, groups)
 
 
+def enter_root_namespace(subordinate: SubordinateIds) -> None:
+    """Become root, with the IDs that `sudo` has in a job, so that files get the owners that the job expects."""
+    if (user := os.geteuid()) == 0:
+        return
+    group = os.getegid()
+    enter_namespaces(0, subordinate)
+    _enter(
+        _create_nested_namespace(subordinate)
+        if subordinate
+        else create_user_namespace([f"0 {user} 1"], [f"0 {group} 1"])
+    )
+
+
 def enter_engine_namespace(*, is_in_job: bool) -> None:
     """Enter a user namespace for containers, as root with every capability. Its IDs have no gap."""
     user, group, subordinate = os.geteuid(), os.getegid(), read_subordinate_ids()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.built_in.action import translate_lines
-from coterie.actions.runner.built_in.container_runtime import _locate_libraries
+from coterie.actions.runner.built_in.container_runtime import locate_libraries
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
 from support.checkout_harness import CheckoutHarness, run_git
@@ -47,7 +47,7 @@ def test_translates_every_path_of_an_input() -> None:
 def test_pythons_own_library_precedes_that_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(Path, "read_text", lambda *_, **__: "1 /lib/libc.so.6\n2 /opt/lib/libpython3.so\n3 /lib/ld-2.so")
-        _, directories = _locate_libraries()
+        _, directories = locate_libraries()
     assert directories[:2] == ["/opt/lib", "/lib"]
 
 

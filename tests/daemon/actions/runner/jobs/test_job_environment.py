@@ -181,6 +181,7 @@ async def test_steps_do_not_inherit_the_umask_of_the_service(tmp_path: Path) -> 
 async def test_a_missing_shell_names_its_package(tmp_path: Path) -> None:
     result = await RunnerHarness(tmp_path).run_steps("- {run: puts 1, shell: 'ruby {0}', env: {PATH: /nonexistent}}")
     assert "apt install ruby" in result.reason
+    assert "coterie image set" in result.reason
 
 
 def test_a_missing_file_is_not_a_missing_program() -> None:

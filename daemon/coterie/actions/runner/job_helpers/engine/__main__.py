@@ -29,6 +29,7 @@ from coterie.actions.runner.job_helpers.engine.health_checks import check_health
 from coterie.actions.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.actions.runner.job_helpers.engine.removal_waits import RemovalWaits
 from coterie.actions.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
+from coterie.actions.sandbox.processes.image_root import use_machine_programs
 from coterie.actions.sandbox.processes.overlayfs import create_overlay
 from coterie.actions.sandbox.processes.system_calls import (
     CLONE_NEWCGROUP,
@@ -107,6 +108,7 @@ def main() -> None:
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
     if mode == "serve":
+        use_machine_programs(podman)
         with open(ENTRY_FILE, "w", encoding="utf-8") as entry:
             variables = _configure(Path(ENGINE_RUNTIME_DIR), storage, arguments)
             variables["HOME"] = _create_home(Path(ENGINE_RUNTIME_DIR))

@@ -1,0 +1,1 @@
+"""The images that replace the machine's system directories in a job. `images/` is about container images."""

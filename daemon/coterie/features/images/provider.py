@@ -1,0 +1,145 @@
+"""Keeps the images that jobs need ready on this machine, and removes the others."""
+
+import zlib
+from collections.abc import Iterable
+from typing import Final
+
+import structlog
+import trio
+from pydantic import ValidationError
+
+from coterie.actions.runner.job_images.layout import find_image_obstacle
+from coterie.actions.runner.job_images.probe import probe_image
+from coterie.actions.runner.job_images.store import ImageIndex
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.features.images.manifest import MANIFEST_BYTES_MAX, Manifest
+from coterie.node.interface import Node
+from coterie.node.ports.blobs import Blobs
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.system.machine import get_architecture
+from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.names import Cid, RunId
+from coterie_protocols.scheduling.images import (
+    IMAGES_TOPIC,
+    ImageRecord,
+    Variant,
+    list_required_images,
+    read_image_record,
+)
+
+FETCH_RETRY_S: Final = 10.0
+"""The wait after no reachable machine had a layer, or an unused image was still in use."""
+FAILURE_RETRY_S: Final = 600.0
+
+log = structlog.get_logger(__name__)
+
+
+class ImageProvider:
+    """`problems` says, by image ID, why this machine does not offer an image."""
+
+    def __init__(self, node: Node, blobs: Blobs, fetcher: BlobFetcher, jobs: JobRunner) -> None:
+        self.problems: dict[str, str] = {}
+        self._node, self._blobs, self._fetcher, self._jobs, self._store = node, blobs, fetcher, jobs, jobs.job_images
+        self._ready: dict[str, str] = {}
+        self._retry_at: dict[str, float] = {}
+        self._manifests: dict[Cid, Manifest] = {}
+        self._runs: dict[RunId, set[str]] = {}
+        """The images of the unfinished runs that need any. Their labels may have other images by now."""
+
+    async def run(self) -> None:
+        """Follow the clock until cancelled."""
+        settled = None
+        with self._node.changes.watch() as changes:
+            while True:
+                record = read_image_record(self._node.coterie.get_notes(IMAGES_TOPIC))
+                changed = filter(None, changes.take(len(changes.pending)))
+                if record.images:
+                    is_first = settled is None or not settled[0].images
+                    self._track_runs((run.id for run in self._node.runs.all) if is_first else changed)
+                state = record, set[str]().union(*self._runs.values()), self._node.local.may("work")
+                if state != settled or min(self._retry_at.values(), default=float("inf")) <= trio.current_time():
+                    await self._reconcile(record, state[1])
+                    settled = state
+                with trio.move_on_at(min(self._retry_at.values(), default=float("inf"))):
+                    await changes.wait()
+
+    def _track_runs(self, ids: Iterable[RunId]) -> None:
+        runs = self._node.runs
+        for id_ in ids:
+            run = runs.get(id_)
+            specs = () if run is None or runs.has_ended(run) else run.specs.values()
+            self._runs[id_] = {image for spec in specs for image in list_required_images(spec.labels)}
+            if not self._runs[id_]:
+                del self._runs[id_]
+
+    async def _reconcile(self, record: ImageRecord, of_runs: set[str]) -> None:
+        ids = dict.fromkeys((*record.labels.values(), *sorted(of_runs.intersection(record.images))))
+        isolation, architecture = await self._jobs.find_isolation(), get_architecture()
+        # The owners of the files depend on the subordinate IDs.
+        suffix = f"{zlib.crc32(repr(isolation.confinement.subordinate).encode()):08x}"
+        variants = {id_: variant for id_ in ids if (variant := record.images[id_].get(architecture))}
+        names = {id_: f"{variant.digest.partition(':')[2]}-{suffix}" for id_, variant in variants.items()}
+        self._ready = {id_: name for id_, name in self._ready.items() if id_ in ids}
+        self._retry_at = {id_: time for id_, time in self._retry_at.items() if id_ in variants}
+        for id_ in self.problems.keys() - ids:
+            del self.problems[id_]
+        try:
+            self._publish(record, ids)
+            if not await trio.to_thread.run_sync(self._store.remove_others, set(names.values())):
+                self._retry_at[""] = trio.current_time() + FETCH_RETRY_S
+            for id_, variant in variants.items():
+                if id_ in self._ready or self._retry_at.get(id_, 0.0) > trio.current_time():
+                    continue
+                self._retry_at.pop(id_, None)
+                if obstacle := find_image_obstacle(isolation):
+                    self.problems[id_] = obstacle
+                elif self._node.local.may("work") or self._blobs.has(variant.manifest):
+                    await self._provide(id_, variant, names[id_], isolation.confinement.subordinate)
+                    self._publish(record, ids)
+        except UserError as error:
+            log.warning("cannot update the images of jobs", reason=error.message, remedy=error.hint)
+            self._retry_at = dict.fromkeys(("", *self._retry_at), trio.current_time() + FAILURE_RETRY_S)
+
+    def _publish(self, record: ImageRecord, ids: Iterable[str]) -> None:
+        """Offer the ready images, and retain the blobs of all architectures for other machines."""
+        manifests = {variant.manifest for id_ in ids for variant in record.images[id_].values()}
+        self._manifests = {cid: manifest for cid in manifests if (manifest := self._read_manifest(cid))}
+        layers = (Cid(layer) for manifest in self._manifests.values() for layer in manifest.layers)
+        self._store.publish(ImageIndex(record.labels, dict(self._ready), sorted({*manifests, *layers})))
+
+    def _read_manifest(self, cid: Cid) -> Manifest | None:
+        if cid in self._manifests or not self._blobs.has(cid) or self._blobs.get_size(cid) > MANIFEST_BYTES_MAX:
+            return self._manifests.get(cid)
+        try:
+            return Manifest.model_validate_json(self._blobs.read_bytes(cid))
+        except ValidationError:
+            return None
+
+    async def _provide(self, id_: str, variant: Variant, name: str, subordinate: tuple[int, ...]) -> None:
+        try:
+            if not self._store.has(name):
+                await self._unpack(id_, variant, name, subordinate)
+            with self._store.use(name) as image:
+                assert image is not None, "only this task removes images"
+                await probe_image(self._jobs, image)
+        except UserError as error:
+            is_temporary = isinstance(error, TryLater)
+            hint = "start a machine that has the image, or set it again" if is_temporary else error.hint
+            if self.problems.get(id_) != (problem := f"{error.message}; {hint}"):
+                log.warning("cannot provide an image", digest=variant.digest, reason=error.message, remedy=hint)
+            self.problems[id_] = problem
+            self._retry_at[id_] = trio.current_time() + (FETCH_RETRY_S if is_temporary else FAILURE_RETRY_S)
+            return
+        log.info("an image is ready", digest=variant.digest)
+        self.problems.pop(id_, None)
+        self._ready[id_] = name
+
+    async def _unpack(self, id_: str, variant: Variant, name: str, subordinate: tuple[int, ...]) -> None:
+        await self._fetcher.require([variant.manifest], ())
+        if (manifest := self._read_manifest(variant.manifest)) is None:
+            raise UserError("the image's manifest is invalid", "set the image again")
+        layers = list(map(Cid, manifest.layers))
+        await self._fetcher.require(layers, ())
+        self.problems.pop(id_, None)
+        files = [await self._blobs.materialize(layer) for layer in layers]
+        await self._store.unpack(name, variant.digest, manifest.env, files, subordinate)

@@ -1,0 +1,150 @@
+"""Sets, lists and removes the images of labels."""
+
+import re
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Final, Literal
+
+import trio
+
+from coterie.cluster.diagnosis.images import explain_missing_image
+from coterie.features.images.manifest import MANIFEST_BYTES_MAX, Manifest
+from coterie.formats.humanize import format_binary_size, format_names
+from coterie.node.interface import Node
+from coterie.node.ports.blobs import Blobs
+from coterie.system.disk import translate_disk_errors
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.names import IMAGE_LABEL_PREFIX, Cid
+from coterie_protocols.scheduling.images import (
+    IMAGES_MAX,
+    IMAGES_TOPIC,
+    ImageRecord,
+    Variant,
+    build_image_notes,
+    compute_image_id,
+    read_image_record,
+)
+from coterie_protocols.sync.messages import IMAGES_VERSION
+
+_LABEL: Final = re.compile(r"(?!coterie-)[a-z0-9][a-z0-9._-]{0,63}")
+
+
+@dataclass(frozen=True, slots=True)
+class ImageVariantView:
+    architecture: str
+    digest: str
+    source: str
+
+
+@dataclass(frozen=True, slots=True)
+class ImageMachineView:
+    """A machine that runs jobs with the label. `problem` is empty if it has the image ready."""
+
+    name: str
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class LabelImageView:
+    label: str
+    variants: tuple[ImageVariantView, ...]
+    machines: tuple[ImageMachineView, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ImagesView:
+    """The labels that have images."""
+
+    images: tuple[LabelImageView, ...]
+    warnings: tuple[str, ...]
+    schema: Literal["coterie.images/1"] = "coterie.images/1"
+
+
+@dataclass(frozen=True, slots=True)
+class ImageService:
+    """`problems` are those of this machine's `ImageProvider`."""
+
+    node: Node
+    blobs: Blobs
+    problems: Mapping[str, str]
+    data_dir: Path
+    blob_bytes_max: int
+
+    def _read_record(self) -> ImageRecord:
+        return read_image_record(self.node.coterie.get_notes(IMAGES_TOPIC))
+
+    def describe(self) -> ImagesView:
+        record, members = self._read_record(), self.node.members
+        images = tuple(
+            LabelImageView(
+                label,
+                tuple(
+                    ImageVariantView(name, variant.digest, variant.source)
+                    for name, variant in sorted(record.images[id_].items())
+                ),
+                self._describe_machines(label, id_),
+            )
+            for label, id_ in record.labels.items()
+        )
+        older = [
+            members.get_name(peer) for peer in members.find_older_than(IMAGES_VERSION) if members.may(peer, "submit")
+        ]
+        warning = f"runs that start on an older release use no images: upgrade {format_names(sorted(older))}"
+        return ImagesView(images, (warning,) if older and images else ())
+
+    def _describe_machines(self, label: str, id_: str) -> tuple[ImageMachineView, ...]:
+        node, machines = self.node, list[ImageMachineView]()
+        for peer in node.members.find_with_role("work"):
+            if node.capacity.offers(peer, [label]):
+                is_ready = node.capacity.offers(peer, [IMAGE_LABEL_PREFIX + id_])
+                problem = "" if is_ready else explain_missing_image(node, peer, id_)
+                problem = self.problems.get(id_, problem) if peer == node.me else problem
+                machines.append(ImageMachineView(node.members.get_name(peer), problem))
+        return tuple(sorted(machines, key=lambda machine: machine.name))
+
+    def check_change(self, label: str | None = None) -> None:
+        """Raise UserError unless this machine may change images, and the label is valid."""
+        if not (self.node.local.may("admin") and self.node.local.may("submit")):
+            raise NotAllowed(
+                "changing images needs the admin and submit roles", "run the command on an admin's machine"
+            )
+        if label is not None and not _LABEL.fullmatch(label.lower()):
+            raise UserError(f"{label!r} cannot have an image", "use a label from `runs-on`, such as ubuntu-latest")
+
+    async def add_layer(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
+        """Store a layer, and return its CID and size. Unless `set` refers to it, it expires like other blobs."""
+        self.check_change()
+        with translate_disk_errors(self.data_dir), NamedTemporaryFile(dir=self.data_dir, prefix="layer-") as file:
+            async for chunk in chunks:
+                if file.tell() + len(chunk) > self.blob_bytes_max:
+                    raise UserError(
+                        f"a layer exceeds {format_binary_size(self.blob_bytes_max)}",
+                        "split it into several layers, or increase blob_bytes_max on every machine",
+                    )
+                await trio.to_thread.run_sync(file.write, chunk)
+            file.flush()
+            return await self.blobs.adopt(Path(file.name)), file.tell()
+
+    async def set(self, label: str, architecture: str, digest: str, source: str, manifest: Manifest) -> ImagesView:
+        """Replace the label's image for one architecture."""
+        self.check_change(label)
+        if missing := [layer for layer in manifest.layers if not self.blobs.touch(Cid(layer))]:
+            raise NotFound(f"the layer {missing[0]} is not on this machine", "run the command again")
+        if len(data := manifest.model_dump_json().encode()) > MANIFEST_BYTES_MAX:
+            raise UserError(f"the image's variables exceed {format_binary_size(MANIFEST_BYTES_MAX)}", "use fewer")
+        record, label = self._read_record(), label.lower()
+        variants = {**record.images.get(record.labels.get(label, ""), {})}
+        variants[architecture] = Variant(digest, self.blobs.put(data), source)
+        if len({*{**record.labels, label: compute_image_id(variants)}.values()}) > IMAGES_MAX:
+            raise UserError(f"labels can have at most {IMAGES_MAX} different images", "coterie image remove LABEL")
+        await self.node.write_notes(IMAGES_TOPIC, build_image_notes(label, variants))
+        return self.describe()
+
+    async def remove(self, label: str) -> ImagesView:
+        self.check_change(label)
+        if label.lower() not in self._read_record().labels:
+            raise NotFound(f"the label {label} has no image", "see: coterie image list")
+        await self.node.write_notes(IMAGES_TOPIC, build_image_notes(label.lower(), {}))
+        return self.describe()

@@ -1,0 +1,72 @@
+"""Tests how the source of an image is recognized and read."""
+
+import gzip
+import json
+from pathlib import Path
+
+import pytest
+
+from coterie.features.images import sources
+from coterie.features.images.archives import open_archive
+from coterie.features.images.sources import find_default_recipe, obtain_archive
+from coterie_protocols.errors import UserError
+from support.job_images import ENV, build_config, build_layer, file, write_docker_archive, write_oci_archive
+
+LAYER = build_layer(file("a", "1"))
+
+
+def read(path: Path, architecture: str | None = None) -> tuple[str, str, bytes]:
+    with open_archive(path) as archive:
+        image = archive.select(architecture, "x64")
+        archive.copy_layer(*image.layers[0], copy := path.with_suffix(".gz"))
+    assert image.env == ENV
+    return image.architecture, image.digest, copy.read_bytes()
+
+
+def test_both_formats_give_the_same_digest_and_blob(tmp_path: Path) -> None:
+    digest = write_docker_archive(tmp_path / "docker.tar", [LAYER])
+    architecture, *_ = expected = read(tmp_path / "docker.tar")
+    write_oci_archive(tmp_path / "oci.tar", {architecture: [LAYER], "x86": [b""]})
+    assert read(tmp_path / "oci.tar", architecture) == expected
+    assert (expected[1], gzip.decompress(expected[2])) == (digest, LAYER)
+    with pytest.raises(UserError, match="expected one Linux image for arm, but the source has: "):
+        read(tmp_path / "oci.tar", "arm")
+
+
+def build_archive(layer: bytes) -> bytes:
+    manifest = json.dumps([{"Config": "config", "Layers": ["layer"]}])
+    return build_layer(file("manifest.json", manifest), file("config", build_config([LAYER])), file("layer", layer))
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (b"text", "not an OCI or Docker archive"),
+        (LAYER, "it has no file index.json"),
+        (build_layer(file("manifest.json", "[1]")), "not an OCI or Docker archive"),
+        (build_archive(b"other"), "does not match its digest"),
+        (build_archive(gzip.compress(LAYER)[:-20]), "not an OCI or Docker archive"),
+        (build_archive(b"\x28\xb5\x2f\xfd"), "zstd"),
+    ],
+    ids=range(6),
+)
+def test_a_bad_archive_is_rejected(content: bytes, message: str, tmp_path: Path) -> None:
+    (tmp_path / "bad.tar").write_bytes(content)
+    with pytest.raises(UserError, match=message):
+        read(tmp_path / "bad.tar")
+
+
+def test_only_references_and_dockerfiles_need_an_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sources, "_ENGINES", ())
+    write_docker_archive(archive := tmp_path / "saved", [LAYER])
+    assert obtain_archive(str(archive), None, (), tmp_path) == archive
+    for source, message in {
+        "registry.invalid/image:1": "needs Podman or Docker",
+        str(find_default_recipe()): "needs Podman or Docker",
+        "missing.tar": "missing.tar does not exist",
+        str(tmp_path): "Dockerfile does not exist",
+    }.items():
+        with pytest.raises(UserError, match=message):
+            obtain_archive(source, None, (), tmp_path)
+    with pytest.raises(UserError, match="only to a Dockerfile"):
+        obtain_archive(str(archive), None, ["A=1"], tmp_path)
