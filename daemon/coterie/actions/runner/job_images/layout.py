@@ -59,6 +59,10 @@ def add_image(confinement: Confinement, image: UnpackedImage, settings: SandboxS
     for program, paths in _list_programs(confinement, search_path):
         mirrored += (program, os.path.realpath(program), *(ENGINE_PATHS if program.endswith("/podman") else ()))
         files += (_build_launcher(path, os.path.realpath(program)) for path in paths)
+    if confinement.subordinate and (user := os.geteuid()):  # the job's engine looks up its IDs
+        *firsts, count = confinement.subordinate
+        for path, first in zip(("/etc/subuid", "/etc/subgid"), firsts, strict=True):
+            files.append((path, b"%d:%d:%d\n" % (user, first, count), 0o644))
     copied = [("/etc/resolv.conf",) * 2, ("/etc/hosts",) * 2, ("/etc/hostname",) * 2]
     certificates = [settings.env[name] for name in CERTIFICATE_VARIABLES if settings.env.get(name, "").startswith("/")]
     kept += (path for path in certificates if os.path.isdir(path) and not path.startswith(("/etc/", "/usr/")))
