@@ -12,6 +12,8 @@ from typing import Final, Literal, TypeVar
 
 from coterie_protocols.names import Cid, PeerId, Status
 
+QUORUM_WAIT: Final = "waiting for a quorum"
+"""The start of the reason of a job that cannot start until enough voters return."""
 NO_MACHINE: Final = "no Windows or macOS machine"
 """The reason of a job that was skipped because of its platform. Its dependents treat it as a success."""
 WITHHELD: Final = "it could publish an incomplete release"

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from coterie.cluster.health_checks import CheckView
 from coterie.cluster.members.views import CredentialView
+from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.single_machines import check_single_machines
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.forge.sync.shared_repositories import SharedRepositories
@@ -23,8 +24,8 @@ def check_sharing(repositories: SharedRepositories, settings: SharedSettings) ->
     added = (item for item in node.coterie.repositories if item.mode == "added" and not item.state)
     pollers = {item: read_pollers(node, item).keys() for item in added if item.host_type in DIALECTS}
     for_servers = [item.name for item in view.settings if not markers[item.name].is_for_all]
-    voters = node.finality.voters
-    yield from check_single_machines(node, pollers, repositories.shares, for_servers, settings.list_unshared(), voters)
+    unshared, voters, signers = settings.list_unshared(), node.finality.voters, list_signers(node)
+    yield from check_single_machines(node, pollers, repositories.shares, for_servers, unshared, voters, signers)
     if for_servers and not view.servers:
         message = f"no machine uses the shared settings {', '.join(for_servers)}, because none is a server"
         yield CheckView("sharing", "warn", message, "run `coterie invite --server`, or see: coterie peer role --help")

@@ -2,15 +2,21 @@
 
 import shlex
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from coterie.cluster.health_checks import CheckView
 from coterie.formats.humanize import format_names
+from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.sync.messages import SERVERS_VERSION
 
 _ADD_SERVER = "add a server with `coterie invite --server`"
+
+
+def describe_older_servers(names: Iterable[str]) -> str:
+    return f"{format_names(sorted(names))} cannot act as a server before release 0.5.0"
 
 
 def check_single_machines(
@@ -19,7 +25,8 @@ def check_single_machines(
     shared_repositories: Collection[str],
     shared_settings: Sequence[str],
     local_settings: Sequence[str],
-    voters: Collection[PeerId],
+    voters: Sequence[PeerId],
+    signers: Collection[PeerId],
 ) -> Iterator[CheckView]:
     """Yield one warning for each machine that something depends on. A coterie of one machine gets none.
 
@@ -27,6 +34,11 @@ def check_single_machines(
     """
     members = replica.members
     servers = set(members.find_with_role("server"))
+    if older := servers.intersection(members.find_older_than(SERVERS_VERSION)):
+        yield CheckView(
+            "servers", "warn", describe_older_servers(map(members.get_name, older)), "upgrade Coterie there"
+        )
+        servers -= older
     polled, unshared = defaultdict[PeerId, list[str]](list), defaultdict[PeerId, list[str]](list)
     for repository, machines in pollers.items():
         is_shared = repository.id in shared_repositories
@@ -50,8 +62,11 @@ def check_single_machines(
             fixes.append(f"run `coterie config set --shared {name} VALUE`, and `coterie config unset {name}` here")
         if duties and len(servers) < 2:
             fixes.insert(0, _ADD_SERVER)
-        if set(voters) == {machine} and machine in servers:
-            duties.append("deployments, because it is the only voter")
+        if set(signers) == {machine}:
+            duties.append("OpenID Connect tokens")
+            fixes.append("run `coterie oidc enable` on another admin's machine, and publish its keys")
+        if machine in voters and not is_quorum(voters, set(voters) - {machine}):
+            duties.append("deployments, because the voters have no quorum without it")
             fixes.append(
                 f"run `{shlex.join(('coterie', 'voters', 'set', *sorted(map(members.get_name, servers))))}`"
                 if len(servers) > 2

@@ -1093,6 +1093,7 @@ class RolesDocument(TypedDict):
     unaware: NotRequired[list[str]]
     was_signer: NotRequired[bool]
     credentials: NotRequired[list[CredentialDocument]]
+    warning: NotRequired[str]
     schema: Literal["coterie.roles/1"]
 
 

@@ -21,6 +21,7 @@ from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.cluster.triggers.views import RepositoryView, TriggerServices
 from coterie.features.monitoring.routes import check_notifications
 from coterie.features.people.install import check_sign_in
+from coterie.features.people.settings import SignInConfig, WebServerConfig
 from coterie.node.network.verdict import Trouble, Verdict
 from support.fake_daemon import FakeDaemon
 from support.fake_notifier import FakeNotifier
@@ -39,11 +40,13 @@ def test_a_healthy_daemon_passes_all_checks() -> None:
     assert [check.name for check in checks] == ["members", "time", "clock"]
 
 
-@pytest.mark.parametrize("may_vouch", [True, False])
-def test_sign_in_needs_a_member_that_may_vouch(may_vouch: bool) -> None:
+@pytest.mark.parametrize(("may_vouch", "path"), [(True, ""), (False, ""), (True, "/ci")])
+def test_sign_in_needs_a_member_that_may_vouch_and_a_url_without_a_path(may_vouch: bool, path: str) -> None:
+    shared = {"sign_in": SignInConfig(forge="https://git.example.org", client_id="0f1e")}
+    config = WebServerConfig(url=f"https://ci.example.org{path}").model_copy(update=shared)
     replica = Mock(members=Mock(may_vouch=lambda _: may_vouch))
-    checks = HealthChecks(FakeDaemon(), feature_checks=[partial(check_sign_in, replica)]).run_checks().checks
-    assert [check.name for check in checks if check.level != "ok"] == ([] if may_vouch else ["sign-in"])
+    checks = HealthChecks(FakeDaemon(), feature_checks=[partial(check_sign_in, replica, config)]).run_checks().checks
+    assert [check.name for check in checks if check.level != "ok"] == ([] if may_vouch and not path else ["sign-in"])
 
 
 def test_a_duplicate_identity_fails_the_check() -> None:

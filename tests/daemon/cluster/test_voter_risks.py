@@ -1,13 +1,17 @@
 """What users see before and after the quorum is lost."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from coterie.cli.cluster.top_document import build_overview
+from coterie.cli.render.run_list import describe_row
 from coterie.cluster.diagnosis.rule_support import name_release
 from coterie.cluster.diagnosis.voter_risks import VoterRisk, find_voter_risk
 from coterie.cluster.health_checks import check_voters
+from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.views import RunView
 from coterie.forge.reporting.commit_runs import Commit
@@ -101,3 +105,9 @@ async def test_only_a_deployment_whose_condition_holds_waits_for_a_quorum(
         assert "deploy will start when the voters return; unreachable: home" in view.finality_note
         [report] = build_reports(view, COMMIT, {}, {job.id: "deploy"})
         assert report.description.startswith(job.reason)
+
+        row = await OverviewService(cluster.service).get_row(run)
+        assert describe_row(asdict(row)).failure == job.reason
+        client = Mock(members=lambda: {"members": []}, status=lambda: {"coterie_name": ""}, executions=lambda *_: [])
+        top = build_overview(client, [asdict(view)])
+        assert job.reason in [queued["reason"] for queued in top["queue"]]

@@ -149,7 +149,9 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
     if "admin" in document["roles"] and not document["invites"]:
         print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
     _warn_outdated_members(document)
-    if "server" in roles:
+    if warning := document.get("warning"):
+        print_message(f"warning: {warning}; upgrade it")
+    elif "server" in roles:
         offer_servers_as_voters(client)
 
 

@@ -15,6 +15,7 @@ from coterie.cli.render.formatting import (
 from coterie.cli.runs.targets import list_executions
 from coterie.client.calls.client import Client
 from coterie.formats.documents import CapacityDocument, ExecutionDocument, JobDocument, MemberDocument, RunDocument
+from coterie_protocols.results import QUORUM_WAIT
 
 ACTIVE_STATUSES = frozenset({"queued", "running"})
 RUNS_MAX = 1000
@@ -76,14 +77,14 @@ class TopDocument(TypedDict):
 def build_overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
     """Build the coterie.top/1 document from the jobs of the active runs in `runs`.
 
-    `queue` lists the jobs that are ready to start or waiting for approval, in scheduling order. Jobs that wait for
-    other jobs are only counted, in `waiting`.
+    `queue` lists the jobs that are ready to start, or waiting for approval or a quorum, in scheduling order. Jobs that
+    wait for other jobs are only counted, in `waiting`.
     """
     members = client.members()
     names = map_peer_names(members)
     jobs = [_describe_job(run, job, names) for run in runs if run["status"] in ACTIVE_STATUSES for job in run["jobs"]]
     running = [job for job in jobs if job["status"] == "running"]
-    queue = [job for job in jobs if job["status"] == "queued" or job["asks"]]
+    queue = [job for job in jobs if _is_queued(job)]
     busy = [job["peer"] for job in running]
     machines = [_describe_machine(member, names, busy.count(member["peer"])) for member in members["members"]]
     online = [machine for machine in machines if machine["state"] in ONLINE_STATES]
@@ -95,11 +96,16 @@ def build_overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
         "machines": machines,
         "running": sorted(running, key=lambda job: str(job["started_at"])),
         "queue": sorted(queue, key=lambda job: (-(job["priority"] or 0.0), job["submitted_at"])),
-        "waiting": sum(job["status"] == "waiting" and not job["asks"] for job in jobs),
+        "waiting": sum(job["status"] == "waiting" and not _is_queued(job) for job in jobs),
         "executions": [
             execution for execution in list_executions(client, EXECUTIONS_MAX) if execution["status"] == "running"
         ],
     }
+
+
+def _is_queued(job: TopJobDocument) -> bool:
+    needs_quorum = job["status"] == "waiting" and job["reason"].startswith(QUORUM_WAIT)
+    return job["status"] == "queued" or job["asks"] or needs_quorum
 
 
 def _describe_machine(member: MemberDocument, names: dict[str, str], running: int) -> TopMachineDocument:

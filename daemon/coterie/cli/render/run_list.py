@@ -19,7 +19,7 @@ from coterie.cli.render.output import colorize, format_status, get_terminal_widt
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width, truncate_middle, visible_width, wrap_words
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument, RunRowDocument
 from coterie.formats.failure_summary import explain_step_failure
-from coterie_protocols.results import get_conclusion
+from coterie_protocols.results import QUORUM_WAIT, get_conclusion
 
 if TYPE_CHECKING:
     from coterie.app.local.store.views import LocalRunDocument, LocalSource
@@ -59,6 +59,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
     counts = row.get("shown_jobs") or row["jobs"]
     total, attempt, failure = sum(counts.values()), row.get("run_attempt", 1), row["failure"]
     branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
+    why = row.get("why") or ""
     return ListedRun(
         shorten_run_id(row["run"]),
         _get_kind(row),
@@ -78,7 +79,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
         f"{failure.get('job_name') or failure['job']}: {failure['message']}"
         if failure
-        else row.get("obsolete_reason", ""),
+        else (why if why.startswith(QUORUM_WAIT) else row.get("obsolete_reason", "")),
     )
 
 

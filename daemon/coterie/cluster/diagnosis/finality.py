@@ -4,8 +4,8 @@ from collections.abc import Iterable
 
 from coterie.formats.humanize import format_names
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.queries.finality import QUORUM_WAIT
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.results import QUORUM_WAIT
 from coterie_protocols.scheduling.runs.run import Run
 
 

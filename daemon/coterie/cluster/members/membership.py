@@ -28,6 +28,7 @@ from coterie.cluster.members.voters import VotersView, build_voters_view, change
 from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.single_machines import describe_older_servers
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import KEYED_ROLES, SERVER_LABEL, SERVER_ROLES, Role
@@ -43,6 +44,7 @@ from coterie_protocols.membership.invitation import (
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.workers import is_singleton_task
+from coterie_protocols.sync.messages import SERVERS_VERSION
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
@@ -134,14 +136,17 @@ class MembershipService:
         can_invite = "admin" in current_roles and (
             self._replica.coterie.is_valid_issuer(member) or self._replica.coterie.get_issuer_key() is not None
         )
+        name = self._replica.members.get_name(member)
+        is_too_old = "server" in current_roles and member in self._replica.members.find_older_than(SERVERS_VERSION)
         return RolesView(
             member,
-            self._replica.members.get_name(member),
+            name,
             tuple(sorted(current_roles)),
             can_invite,
             self._list_outdated_names(),
             was_signer and "admin" not in current_roles,
             credentials=tuple(item for item in credentials if item not in self._list_credentials(member)),
+            warning=describe_older_servers([name]) if is_too_old else "",
         )
 
     async def name_successor(self, name: str) -> HeirView:

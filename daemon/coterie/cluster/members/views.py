@@ -173,6 +173,8 @@ class RolesView:
     """Whether this change has withdrawn its keys for OpenID Connect tokens."""
     credentials: tuple[CredentialView, ...] = ()
     """The shared credentials that it no longer gets. It still knows them, so they should be rotated."""
+    warning: str = ""
+    """Set if the member cannot perform one of its roles."""
     schema: Literal["coterie.roles/1"] = "coterie.roles/1"
 
 

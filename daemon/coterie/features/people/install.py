@@ -30,7 +30,7 @@ def install(host: FeatureHost) -> None:
     host.extensions.servers.append(
         lambda api: host.reloader.rerun_on_change(("run_links",), partial(_serve, host, people, api))()
     )
-    host.extensions.checks.append(lambda: check_sign_in(node) if _get_config(host.reloader.current).sign_in else ())
+    host.extensions.checks.append(lambda: check_sign_in(node, host.read_settings(PeopleSettings).run_links))
 
 
 def _get_config(settings: Settings) -> WebServerConfig:
@@ -55,7 +55,12 @@ async def _serve(host: FeatureHost, people: PersonActions, api: Api, settings: S
         await server.run(api)
 
 
-def check_sign_in(replica: ReplicaQueries) -> Iterator[CheckView]:
-    if not replica.members.may_vouch(replica.me):
+def check_sign_in(replica: ReplicaQueries, config: WebServerConfig) -> Iterator[CheckView]:
+    if config.sign_in is None or not config.url:
+        return
+    if not config.allows_sign_in:
+        message = "nobody can sign in here, because this machine's `run_links.url` has a path"
+        yield CheckView("sign-in", "fail", message, "run `coterie config unset run_links.url` to use the shared URL")
+    elif not replica.members.may_vouch(replica.me):
         message = "nobody can sign in here, because this machine may not vouch for people"
         yield CheckView("sign-in", "fail", message, "on an admin, add `vouch` to its roles with `coterie peer role`")

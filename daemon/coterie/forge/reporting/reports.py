@@ -14,8 +14,7 @@ from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import format_duration, truncate_to_line
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.replica.queries.finality import QUORUM_WAIT
-from coterie_protocols.results import NO_MACHINE
+from coterie_protocols.results import NO_MACHINE, QUORUM_WAIT
 from coterie_protocols.workflow.planning.task_specs import strip_placeholder
 
 SUMMARIZED_JOBS_MIN: Final = 21

@@ -1,19 +1,18 @@
 """Queries about final results, protected tasks and the voters."""
 
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Literal
 
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, VOTERS_MAX
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.consensus.sequence import Epoch
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.finality.finalizer import Finalizer
+from coterie_protocols.results import QUORUM_WAIT
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
-
-QUORUM_WAIT: Final = "waiting for a quorum"
 
 Finality = Literal["unsupported", "pending", "provisional", "final"]
 """`unsupported`: the run follows the older rules, and never becomes final. `pending`: the run has not ended."""

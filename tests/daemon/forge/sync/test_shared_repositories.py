@@ -157,7 +157,9 @@ async def test_what_cannot_be_shared_is_refused(team: Team, tmp_path: Path) -> N
             await server.service.remove("acme/app", is_local=False)
 
 
-async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path) -> None:
+async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The other machines never run here, so they do not announce their release.
+    monkeypatch.setattr("coterie_protocols.replica.queries.members.MemberQueries.find_older_than", lambda *_: [])
     (config := tmp_path / "coterie.yaml").write_text("notify: https://alerts.example.org/hook")
     async with team.open() as admin:
 
@@ -173,11 +175,12 @@ async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path) ->
         for name in ("app", "site"):
             await team.share(admin, name)
         await settings.change("notify", ["https://alerts.example.org/hook"])
-        [single] = check()
+        voter, single = sorted(check(), key=lambda item: "polling" in item.value)
+        assert "alone: deployments" in voter.value
         assert admin.replica.members.get_name(key(SERVER).peer_id) in single.value
         assert single.fix == "add a server with `coterie invite --server`"
         await admin.peer.set_roles(key(LAPTOP).peer_id, frozenset({"server", "submit", "vouch", "work"}))
-        assert check() == []
+        assert check() == [voter]
 
 
 async def test_the_webhook_follows_its_secret_without_a_restart(tmp_path: Path) -> None:
