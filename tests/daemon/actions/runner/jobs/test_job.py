@@ -10,6 +10,7 @@ from coterie.actions.runner.jobs.runner_settings import JobLimits, RunnerSetting
 from coterie.actions.runner.steps import script_step
 from coterie.actions.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.actions.sandbox.isolation.isolation import Confinement
+from coterie.system.apparmor import LAUNCHER_DIR
 from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.tasks.step_records import Annotation, decode_steps_untrusted
@@ -134,7 +135,8 @@ async def test_shell_lookup_does_not_block_the_event_loop(
     access = os.access
 
     def record_access(path: str, mode: int) -> bool:
-        on_event_loop.append(trio.lowlevel.in_trio_run())
+        if Path(path).parent != LAUNCHER_DIR:  # a job cannot make that directory slow
+            on_event_loop.append(trio.lowlevel.in_trio_run())
         return access(path, mode)
 
     monkeypatch.setattr(script_step.os, "access", record_access)
