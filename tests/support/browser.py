@@ -3,6 +3,7 @@
 import atexit
 import json
 import subprocess
+import sys
 from functools import cache
 from pathlib import Path
 from typing import Any, Literal
@@ -19,9 +20,8 @@ class Browser:
     """A Chromium instance shared by all tests of a process. Each visit starts without cookies or other stored state."""
 
     def __init__(self, chromium: str, packages: Path) -> None:
-        self._driver = subprocess.Popen(
-            ["node", str(DRIVER), chromium], cwd=packages, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        )
+        command = [sys.executable, DRIVER.with_name("without_netlink.py"), "node", DRIVER, chromium]
+        self._driver = subprocess.Popen(command, cwd=packages, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         atexit.register(self._driver.communicate)
 
     def visit(

@@ -25,7 +25,10 @@ class BpfProgram(ctypes.Structure):
 def deny_syscalls(*calls: int) -> None:
     """Make these system calls fail with EPERM in this process and its children."""
     jumps = [(JUMP_IF_EQUAL, len(calls) - index, 0, call) for index, call in enumerate(calls)]
-    instructions = [(LOAD, 0, 0, 0), *jumps, (RETURN, 0, 0, ALLOW), (RETURN, 0, 0, EPERM)]
+    install_filter((LOAD, 0, 0, 0), *jumps, (RETURN, 0, 0, ALLOW), (RETURN, 0, 0, EPERM))
+
+
+def install_filter(*instructions: tuple[int, int, int, int]) -> None:
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in instructions))
     program = BpfProgram(len(instructions), ctypes.cast(code, ctypes.c_void_p))
     libc = ctypes.CDLL(None, use_errno=True)
