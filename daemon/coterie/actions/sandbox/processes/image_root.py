@@ -10,6 +10,7 @@ import errno
 import os
 import sys
 
+from coterie.actions.sandbox.processes.masking import HOSTED_USER
 from coterie.actions.sandbox.processes.system_calls import attach_tree, clone_tree, make_root
 
 SUPPORT_DIR = "/.coterie"
@@ -31,7 +32,6 @@ ImageLayout = tuple[str, tuple[str, ...], tuple[str, ...], _Pairs, tuple[tuple[s
 - the source and destination of files that are mounted elsewhere.
 """
 _ALWAYS_KEPT = ("/dev", "/proc", "/sys", "/tmp", "/var/tmp")
-_USER = b"runner"
 
 
 def enter_image(overlay: int, layout: ImageLayout, job_paths: list[str], account: str) -> None:
@@ -90,10 +90,10 @@ def _build_account_files(account: str) -> list[tuple[str, bytes, int]]:
         return []
     _, _, user, group, _, home, _ = os.fsencode(account).split(b":")
     shell = b"/bin/bash" if os.path.exists("/bin/bash") else b"/bin/sh"
-    names = (b"root", _USER) if user == b"0" else (_USER,)
+    names = (b"root", HOSTED_USER) if user == b"0" else (HOSTED_USER,)
     entries = {
         "/etc/passwd": [b"%b:x:%b:%b::%b:%b" % (name, user, group, home, shell) for name in names],
-        "/etc/group": [b"%b:x:%b:%b" % (name, group, _USER) for name in (*names, b"docker")],
+        "/etc/group": [b"%b:x:%b:%b" % (name, group, HOSTED_USER) for name in (*names, b"docker")],
         "/etc/shadow": [b"%b:*:1:0:99999:7:::" % name for name in names],
     }
     files: list[tuple[str, bytes, int]] = []

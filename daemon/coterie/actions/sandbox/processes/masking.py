@@ -31,7 +31,7 @@ _ALWAYS_MASKED = (
     *("/etc/coterie", "/usr/local/src", "/sys/firmware", "/sys/fs/bpf", "/sys/fs/pstore"),
     *("/sys/kernel/debug", "/sys/kernel/tracing"),
 )
-_HOSTED_USER = b"runner"
+HOSTED_USER = b"runner"
 _PASSWD_FILE = "/etc/passwd"
 _GROUP_FILE = "/etc/group"
 _STAGING_DIR = "/dev/.masks"
@@ -166,8 +166,8 @@ def set_account(passwd: bytes, account: bytes) -> bytes:
     `runner`, the user of GitHub's runners, becomes a second name for that user.
     """
     name, _, details = account.partition(b":")
-    alias = b"%b:%b" % (_HOSTED_USER, details)
-    others = (line for line in passwd.splitlines() if not line.startswith(_HOSTED_USER + b":"))
+    alias = b"%b:%b" % (HOSTED_USER, details)
+    others = (line for line in passwd.splitlines() if not line.startswith(HOSTED_USER + b":"))
     lines = [account if line.startswith(name + b":") else line for line in others]
     return b"\n".join([*lines, *(line for line in dict.fromkeys((account, alias)) if line not in lines), b""])
 
@@ -175,9 +175,9 @@ def set_account(passwd: bytes, account: bytes) -> bytes:
 def add_hosted_groups(groups: bytes, account: bytes) -> bytes:
     """Add the groups that workflows expect, unless they exist, as other names for the primary group of `account`."""
     name, _, _, group_id, *_ = account.split(b":")
-    lines, members = groups.splitlines(), b",".join(dict.fromkeys((name, _HOSTED_USER)))
+    lines, members = groups.splitlines(), b",".join(dict.fromkeys((name, HOSTED_USER)))
     existing = {line.partition(b":")[0] for line in lines}
-    missing = (group for group in (b"docker", _HOSTED_USER) if group not in existing)
+    missing = (group for group in (b"docker", HOSTED_USER) if group not in existing)
     return b"\n".join([*lines, *(b"%b:x:%b:%b" % (group, group_id, members) for group in missing), b""])
 
 
