@@ -22,7 +22,7 @@ from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.images import is_image_note
-from coterie_protocols.scheduling.notes import is_name_note, is_pause_note
+from coterie_protocols.scheduling.notes import is_name_note, is_pause_note, is_server_note
 from coterie_protocols.scheduling.repositories import is_repository_note
 from coterie_protocols.scheduling.state import State, Touched
 
@@ -129,6 +129,7 @@ class EventLog:
             or is_repository_note(op)
             or is_pause_note(op)
             or is_image_note(op)
+            or is_server_note(op)
             for op in event.ops
         ):
             reaction.effects.append(ViewChanged(None))

@@ -32,6 +32,8 @@ OIDC_TOPIC: Final = f"{SHARED_TOPIC_PREFIX}oidc"
 OIDC_ISSUER_KEY: Final = "issuer"
 RESEALED_TOPIC_PREFIX: Final = "resealed/"
 """The topics of re-encrypted copies of shared secrets, which the members that can decrypt them may write."""
+SERVERS_SCOPE: Final = "servers/"
+"""Follows either prefix in the topics of the credentials and settings that are shared with the servers."""
 NOTIFIED_TOPIC_PREFIX: Final = "notify "
 """The topics that record which results were sent to a notification target."""
 PINGS_TOPIC: Final = "pings"
@@ -50,6 +52,11 @@ LINK_REVOKED: Final = "revoked"
 
 def is_name_note(op: Op) -> bool:
     return isinstance(op, Note) and op.topic == NAMES_TOPIC
+
+
+def is_server_note(op: Op) -> bool:
+    prefixes = SHARED_TOPIC_PREFIX + SERVERS_SCOPE, RESEALED_TOPIC_PREFIX + SERVERS_SCOPE
+    return isinstance(op, Note) and op.topic.startswith(prefixes)
 
 
 def is_pause_note(op: Op) -> bool:

@@ -17,6 +17,7 @@ from coterie.node.interface import Node
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.scheduling.notes import SERVERS_SCOPE
 from coterie_protocols.workflow.secrets.sealed_secrets import parse_recipients_untrusted
 from coterie_protocols.workflow.secrets.shared_values import SECRET_RANDOM_BYTES, SharedRecord, seal_secret
 
@@ -29,7 +30,7 @@ _ROLES: Final[Mapping[str, tuple[Role, ...]]] = {SERVERS: ("server",), WORKERS: 
 class GivenValues(SharedStore):
     """The records under one `scope` of the shared topics. Changes may raise UserError."""
 
-    def __init__(self, node: Node, key: SigningKey, scope: str = "servers/") -> None:
+    def __init__(self, node: Node, key: SigningKey, scope: str = SERVERS_SCOPE) -> None:
         super().__init__(node, key, scope)
         self.node = node
         self._lock = trio.Lock()
