@@ -355,7 +355,7 @@ class Prune:
 
 @dataclass(frozen=True, slots=True)
 class ViewChanged:
-    """Signal that the view of `run` has changed. None means that membership, liveness or the clock has changed."""
+    """Signal that the view of `run` has changed. None means that membership, liveness or a note has changed."""
 
     run: RunId | None
 

@@ -11,7 +11,7 @@ from typing import Final
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.clock.op_limits import batch_ops
-from coterie_protocols.clock.ops import AdminOp, Op, Register, Unregister
+from coterie_protocols.clock.ops import AdminOp, Note, Op, Register, Unregister
 from coterie_protocols.clock.transitions import Observe
 from coterie_protocols.effects import OpDropped, Save, ViewChanged
 from coterie_protocols.encoding import Cid, compute_event_cid, event_cid_from_digest
@@ -21,9 +21,6 @@ from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.images import is_image_note
-from coterie_protocols.scheduling.notes import is_name_note, is_pause_note, is_server_note
-from coterie_protocols.scheduling.repositories import is_repository_note
 from coterie_protocols.scheduling.state import State, Touched
 
 
@@ -123,15 +120,7 @@ class EventLog:
             reaction.joined.append(event.header.author)
         reaction.touched |= self._apply(event)
         self._state.unload_ended()
-        if any(
-            isinstance(op, Register | Unregister | AdminOp | Observe)
-            or is_name_note(op)
-            or is_repository_note(op)
-            or is_pause_note(op)
-            or is_image_note(op)
-            or is_server_note(op)
-            for op in event.ops
-        ):
+        if any(isinstance(op, Register | Unregister | AdminOp | Observe | Note) for op in event.ops):
             reaction.effects.append(ViewChanged(None))
 
     def _apply(self, event: Event) -> set[Touched]:

@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.names import IMAGE_LABEL_PREFIX, Cid
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX, NoteValue
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
@@ -41,10 +40,6 @@ class ImageRecord(NamedTuple):
 
     labels: Mapping[str, str]
     images: Mapping[str, Variants]
-
-
-def is_image_note(op: Op) -> bool:
-    return isinstance(op, Note) and op.topic == IMAGES_TOPIC
 
 
 def compute_image_id(variants: Variants) -> str:

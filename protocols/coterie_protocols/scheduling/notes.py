@@ -50,15 +50,6 @@ ALL_RUNS: Final = "*"
 LINK_REVOKED: Final = "revoked"
 
 
-def is_name_note(op: Op) -> bool:
-    return isinstance(op, Note) and op.topic == NAMES_TOPIC
-
-
-def is_server_note(op: Op) -> bool:
-    prefixes = SHARED_TOPIC_PREFIX + SERVERS_SCOPE, RESEALED_TOPIC_PREFIX + SERVERS_SCOPE
-    return isinstance(op, Note) and op.topic.startswith(prefixes)
-
-
 def is_pause_note(op: Op) -> bool:
     return isinstance(op, Note) and op.topic == PAUSES_TOPIC
 

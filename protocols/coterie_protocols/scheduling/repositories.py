@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final, Literal
 
-from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.clock.provenance import HOST_TYPES, HostType, Provenance
 
 TOPIC_PREFIX: Final = "repositories/"
@@ -130,10 +129,6 @@ def is_record_topic(topic: str) -> bool:
 def build_discovery_topic(hosted_name: str) -> str:
     """Return the topic under which members of every release keep a discovered repository's cursors."""
     return f"repository {hosted_name}"[:NOTE_CHARS_MAX]
-
-
-def is_repository_note(op: Op) -> bool:
-    return isinstance(op, Note) and (op.topic.startswith(TOPIC_PREFIX) or op.topic == DISPATCH_TOPIC)
 
 
 def repository_to_notes(repository: Repository) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""A quiet server must notice a shared credential or setting, and a copy that is encrypted for it."""
+"""In a quiet coterie, nothing else wakes a service that waits for a note, such as a shared credential."""
 
 import pytest
 
@@ -8,10 +8,10 @@ from protocols.builders import EventBuilder
 from protocols.replica_harness import ReplicaHarness
 
 
-@pytest.mark.parametrize("topic", ["shared/servers/index", "resealed/servers/index"])
-def test_a_value_for_the_servers_changes_the_view(topic: str) -> None:
+@pytest.mark.parametrize("topic", ["shared/servers/index", "resealed/servers/index", "a topic of a new feature"])
+def test_every_note_changes_the_view(topic: str) -> None:
     pen = EventBuilder()
     pen.join(2)
     stage = ReplicaHarness(pen, 2)
-    assert ViewChanged(None) not in stage.deliver_events(pen.write(1, Note("other", {"key": "text"})))
+    assert ViewChanged(None) not in stage.deliver_events(pen.write(1))
     assert ViewChanged(None) in stage.deliver_events(pen.write(1, Note(topic, {"key": "text"})))
