@@ -13,7 +13,7 @@ DEMO = Path(__file__).parent / "demo.py"
 def test_demo(tmp_path: Path) -> None:
     environ = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
     command = [sys.executable, str(DEMO)]
-    ended = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=240, check=False)
+    ended = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=600, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "kill -9" in ended.stdout
     assert "simulate: attempt 2 runs on" in ended.stdout

@@ -17,7 +17,7 @@ from coterie.app.testnet.state import CONFIG_FILE, PeerState, TestnetState, crea
 from coterie.client.calls.client import Client, Document
 from coterie_protocols.errors import TryLater, UserError
 
-BASE_TIMEOUT_S = 30.0
+BASE_TIMEOUT_S = 60.0  # for each stage; only a daemon that hangs reaches it, because an exit is noticed immediately
 PEER_TIMEOUT_S = 6.0  # each daemon imports its libraries first, and all share the CPUs
 POLL_INTERVAL_S = 0.1
 LOG_LINES = 8
@@ -49,7 +49,7 @@ def start(directory: Path, peers: int, overrides: dict[str, object], report: Pro
     """
     state = create_state(directory, peers)
     try:
-        return _start(state, overrides, report, time.monotonic() + BASE_TIMEOUT_S + PEER_TIMEOUT_S * peers)
+        return _start(state, overrides, report)
     except BaseException:  # includes Ctrl+C: do not leave orphaned daemons behind
         saved_state = load_state(directory)
         stop_daemons(saved_state.peers)
@@ -86,9 +86,7 @@ def find_live_client(state: TestnetState) -> Client:
     raise TryLater(f"no machine of the testnet in {state.dir} is running", "remove it with: coterie testnet down")
 
 
-def _start(
-    state: TestnetState, overrides: dict[str, object], report: ProgressCallback, deadline: float
-) -> TestnetState:
+def _start(state: TestnetState, overrides: dict[str, object], report: ProgressCallback) -> TestnetState:
     from coterie.app.init_and_join import init_coterie, join
     from coterie.settings.settings import load_settings
 
@@ -101,7 +99,7 @@ def _start(
     first, *others = state.peers
     report(f"creating a coterie on {first.name}")
     state = _launch(state, first, str(init_coterie(Path(first.dir), COTERIE_NAME).peer), config)
-    _wait_ready(state.peers[:1], deadline)
+    _wait_ready(state.peers[:1])
     if others:
         report(f"inviting {len(others)} more")
         invitation = {"roles": ["submit", "work"], "uses": len(others), "valid_s": 3600.0}
@@ -109,9 +107,9 @@ def _start(
         for peer in others:
             joined = join(Path(peer.dir), token, peer.name, settings.list_offered_labels(), settings.slots)
             state = _launch(state, peer, str(joined.peer), config)
-        _wait_ready(state.peers, deadline)
+        _wait_ready(state.peers)
     report("waiting for the machines to converge")
-    _wait_converged(state.peers, deadline)
+    _wait_converged(state.peers)
     return state
 
 
@@ -120,30 +118,29 @@ def _launch(state: TestnetState, peer: PeerState, peer_id: str, config: Path) ->
     return state.with_peer(PeerState(started.name, started.dir, started.socket, peer_id, started.pid, started.started))
 
 
-def _wait_ready(peers: Sequence[PeerState], deadline: float) -> None:
-    for peer in peers:
-        _wait(lambda peer=peer: _is_responding(peer), peers, deadline, f"{peer.name} did not respond")  # type: ignore[misc]
+def _wait_ready(peers: Sequence[PeerState]) -> None:
+    _wait(lambda: next((peer for peer in peers if not _is_responding(peer)), None), peers, "did not respond")
 
 
-def _wait_converged(peers: Sequence[PeerState], deadline: float) -> None:
-    def agreed() -> bool:
+def _wait_converged(peers: Sequence[PeerState]) -> None:
+    def find_lagging() -> PeerState | None:
         statuses = [Client(Path(peer.socket)).status() for peer in peers]
-        all_connected = all(
-            status["members"] == len(peers) and status["connected"] == len(peers) - 1 for status in statuses
-        )
-        return all_connected and len({status["digest"] for status in statuses}) == 1
+        expected = len(peers), len(peers) - 1, statuses[0]["digest"]
+        states = ((status["members"], status["connected"], status["digest"]) for status in statuses)
+        return next((peer for peer, state in zip(peers, states, strict=True) if state != expected), None)
 
-    _wait(agreed, peers, deadline, "the machines did not converge")
+    _wait(find_lagging, peers, "did not converge with the others")
 
 
-def _wait(done: Callable[[], bool], peers: Sequence[PeerState], deadline: float, message: str) -> None:
-    """Poll until `done` returns true. The daemons have no way to notify this process."""
-    while not done():
+def _wait(find_late: Callable[[], PeerState | None], peers: Sequence[PeerState], problem: str) -> None:
+    """Poll until `find_late` returns no peer. The daemons have no way to notify this process."""
+    deadline = time.monotonic() + BASE_TIMEOUT_S + PEER_TIMEOUT_S * len(peers)
+    while (late := find_late()) is not None:
         dead = next((peer for peer in peers if find_process(peer) is None), None)
         if dead is not None:
             raise _build_error(f"{dead.name} exited", dead)
         if time.monotonic() > deadline:
-            raise _build_error(f"{message} in time", peers[-1])
+            raise _build_error(f"{late.name} {problem} in time", late)
         time.sleep(POLL_INTERVAL_S)
 
 
