@@ -1003,6 +1003,13 @@
         - test_actions_are_fetched_without_the_users_credentials
         - test_untrusted_jobs_get_local_sources_only_if_they_are_public
     - promise: >-
+        Shared workflows and actions reach only the private repositories of the same owner, and no fork. A record that
+        another poller wrote cannot make a machine read a repository that its owner has not added.
+      tests:
+        - test_a_job_gets_only_what_is_shared_with_its_repository
+        - test_an_option_shares_actions_with_the_owners_private_repositories
+        - test_a_record_alone_shares_nothing
+    - promise: >-
         A shadow run gets no credential except a read-only token.
       tests:
         - test_a_shadow_run_gets_no_credential_of_its_machine

@@ -44,7 +44,6 @@ class GitHub:
     job_variables: Mapping[str, str] = {}
     qualifies_check_names = False
     sorts_matrix_values = False
-    hosts_own_actions = True  # on an enterprise server, `uses` finds the actions of the repository's owner there
     shares_private_actions = True
     has_actions_settings = True  # a repository's environments, default permissions and switch for Actions
     has_workflow_states = True
@@ -124,7 +123,6 @@ class Gitea:
     job_variables: Mapping[str, str] = {"GITEA_ACTIONS": "true"}
     qualifies_check_names = True  # a check is named "WORKFLOW / JOB (EVENT)" instead of "JOB"
     sorts_matrix_values = True  # a job's name lists all of them, sorted by key and formatted by Go
-    hosts_own_actions = False
     shares_private_actions = False
     has_actions_settings = False
     has_workflow_states = True

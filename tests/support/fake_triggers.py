@@ -140,6 +140,7 @@ class FakeTriggers:
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
         is_shared: bool = False,
+        share_workflows: bool | None = None,
     ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name

@@ -24,6 +24,7 @@ from coterie.forge.client.api import REQUEST_S_MAX
 from coterie.forge.client.write_budget import WriteBudget
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
+from coterie.forge.shared_actions import SharingRepositories
 from coterie.node.ports.relay import JobToken
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Submission
@@ -95,6 +96,7 @@ async def open_relayed_job(
     full_name: str = "acme/app",
     visibility: str = "",
     reads_shared_actions: bool = True,
+    sharing: SharingRepositories | None = None,
     is_dependabot: bool = False,
     is_supplied: bool = False,
     host: Host | None = None,
@@ -116,6 +118,7 @@ async def open_relayed_job(
     grant = replace(
         grant, reads_shared_actions=reads_shared_actions, is_dependabot=is_dependabot, is_supplied=is_supplied
     )
+    grant = replace(grant, sharing=sharing)
     git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
     # Actions such as create-pull-request run `git config --global`, which needs a file that it can replace.

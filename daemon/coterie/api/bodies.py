@@ -121,6 +121,7 @@ class AddRepositoryBody(_Body):
     comment_commands: bool | None = None
     default_permissions: Literal["read", "write"] | None = None
     reuse_results: bool | None = None
+    share_workflows: bool | None = None
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
     shared: bool = False
 

@@ -601,6 +601,7 @@ class RepositoryDocument(TypedDict):
     pull_requests: NotRequired[list[int]]
     default_permissions: NotRequired[str]
     reuses_results: NotRequired[bool]
+    shares_workflows: NotRequired[bool]
     is_public: NotRequired[bool]
     warnings: NotRequired[list[str]]
     runs_all_workflows: NotRequired[bool]

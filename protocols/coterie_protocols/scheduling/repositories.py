@@ -72,6 +72,8 @@ class Repository:
     """The Unix time in milliseconds since which comments on pull requests can be commands, or `off`."""
     reuse_results: str = ""
     """`true` if a job takes the result of an identical earlier one instead of running."""
+    shared_with: str = ""
+    """The owner, such as `github.com/acme`, whose private repositories may use its workflows and actions."""
     owner: str = ""
     """The owner of an added repository as `NAME ID`, with the forge's numeric ID. Read it through `owner_id`."""
 
@@ -80,6 +82,16 @@ class Repository:
         """The owner's ID, or an empty string. An older poller records a transfer without updating `owner`."""
         name, _, id_ = self.owner.partition(" ")
         return id_ if self.full_name.startswith(f"{name}/") else ""
+
+    @property
+    def hosted_owner(self) -> str:
+        """The host and the owner, such as `github.com/acme`."""
+        return self.name.rpartition("/")[0]
+
+    @property
+    def shares_workflows(self) -> bool:
+        """Whether its owner's private repositories may use its workflows and actions. A transfer ends that."""
+        return bool(self.shared_with) and self.shared_with == self.hosted_owner
 
     @property
     def bound_name(self) -> str:
@@ -98,7 +110,7 @@ class Repository:
 
     def with_options_of(self, other: "Repository") -> "Repository":
         """Return this record with those fields of `other` that users choose, and the host does not report."""
-        options = ("pull_request_target", "default_permissions", "comment_commands", "reuse_results")
+        options = ("pull_request_target", "default_permissions", "comment_commands", "reuse_results", "shared_with")
         return replace(self, **{name: getattr(other, name) for name in options})
 
     def build_provenance(self) -> Provenance:

@@ -87,6 +87,7 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
             body.comment_commands,
             body.reuse_results,
             body.shared,
+            body.share_workflows,
         )
 
     @routes.post("/v1/repositories/delete")

@@ -51,6 +51,11 @@ def repository() -> None:
     default=None,
     help="Skip a job if an identical one has recently succeeded for the same tree  [default: off]",
 )
+@click.option(
+    "--share-workflows/--no-share-workflows",
+    default=None,
+    help="Let the owner's private repositories use its reusable workflows and actions  [default: off]",
+)
 @click.option("--name", default="", help="Name of a directory's repository  [default: from its origin or its path]")
 @click.option(
     "-w", "--workflow", "files", multiple=True, metavar="FILE", help="Run only this workflow (repeatable), or all: '*'."
@@ -65,6 +70,7 @@ def add(
     comment_commands: bool | None,
     default_permissions: str | None,
     reuse_results: bool | None,
+    share_workflows: bool | None,
     name: str,
     files: tuple[str, ...],
 ) -> None:
@@ -85,6 +91,7 @@ def add(
         **({"shared": True} if shared else {}),
         **({} if comment_commands is None else {"comment_commands": comment_commands}),
         **({} if reuse_results is None else {"reuse_results": reuse_results}),
+        **({} if share_workflows is None else {"share_workflows": share_workflows}),
     }
     client = get_client(socket)
     document: RepositoryDocument = client.post("/v1/repositories/add", request, timeout_s=GIT_TIMEOUT_S)
@@ -101,6 +108,8 @@ def add(
         )
     if document.get("reuses_results"):
         print_message("a job is skipped if an identical one has succeeded; `coterie explain RUN` gives the reasons")
+    if document.get("shares_workflows"):
+        print_message("anyone who can push to a private repository of the same owner can use and read its files")
     if document.get("host_type") == "git":
         print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
     for note in document.get("notes", ()):

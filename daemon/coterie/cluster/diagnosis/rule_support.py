@@ -73,6 +73,12 @@ def describe_reused_gates(replica: ReplicaQueries) -> Iterator[str]:
         )
 
 
+def describe_unshared_workflows(replica: ReplicaQueries) -> Iterator[str]:
+    """Yield a warning if an older member can poll, relay or run a job that needs a shared workflow or action."""
+    if names := _name_older(replica, "0.5.0", ("work",), includes_pollers=True):
+        yield f"{names} would ignore --share-workflows until upgraded to 0.5.0 or later"
+
+
 def name_release(version: int) -> str:
     """Return the release, such as `0.4`, that has a protocol version. Patch releases share theirs."""
     if version > VERSION:

@@ -130,6 +130,8 @@ class RepositoryView:
     default_permissions: str = "read"
     """The access of the token of a job without `permissions`: `read` or `write`."""
     reuses_results: bool = False
+    shares_workflows: bool = False
+    """Whether the private repositories of its owner may use its workflows and actions."""
     is_public: bool = False
     """Whether the forge shows it to everyone, so that anyone can open a pull request from a fork."""
     warnings: tuple[str, ...] = ()
@@ -199,6 +201,7 @@ class RepositoryOperations(Protocol):
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
         is_shared: bool = False,
+        share_workflows: bool | None = None,
     ) -> RepositoryView:
         """Add the repository at a URL or an absolute path, or give this machine access to it.
 

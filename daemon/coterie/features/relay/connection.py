@@ -27,7 +27,7 @@ from coterie.features.relay.upstream import Upstream, require_unambiguous_path
 from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.public_fields import select_anonymous_fields
 from coterie.forge.repositories.forge_queries import fetch_status
-from coterie.forge.shared_actions import is_shared_with
+from coterie.forge.shared_actions import find_shared_credential
 from coterie.node.ports.relay import API_PATH, REPOSITORY_PATH, SHARED_PATH
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -126,14 +126,13 @@ class RelayConnection:
 
     async def _open_shared(self, full_name: str) -> RefRules:
         """Return the rules for fetching another repository's actions. Raise RelayError unless they are shared."""
-        grant = self.rules.grant
-        if not (
-            grant.host
-            and grant.reads_shared_actions
-            and await is_shared_with(self.rules.create_api(), grant.repository, full_name)
-        ):
+        grant, shared = self.rules.grant, None
+        if grant.host and grant.reads_shared_actions:
+            shared = await find_shared_credential(self.rules.create_api(), grant.repository, full_name, grant.sharing)
+        if shared is None:
             raise RelayError(f"{full_name} is not shared with this job")
-        grant = replace(grant, url=f"{grant.host.web}/{full_name}", permissions=_READ_CONTENTS)
+        host, token = shared
+        grant = replace(grant, url=f"{host.web}/{full_name}", host=host, credential=token, permissions=_READ_CONTENTS)
         return replace(self.rules, grant=grant)
 
     async def _read_public(self, request: HttpRequest, upstream: Upstream, base_url: str, path: str) -> Response | None:

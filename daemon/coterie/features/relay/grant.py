@@ -16,6 +16,7 @@ from coterie.actions.runner.service.http import HttpRequest, JobConnections
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
+from coterie.forge.shared_actions import SharingRepositories
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.authority.token_permissions import Permissions, has_permission
 
@@ -81,6 +82,7 @@ class Grant:
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
     reads_shared_actions: bool = False
+    sharing: SharingRepositories | None = None
     is_dependabot: bool = False
     """Whether the job runs Dependabot's code. See `dependabot_rules.py`."""
     reports_redirects: bool = True

@@ -33,6 +33,7 @@ from coterie.forge.credentials.app_key import AppKey, Installation
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_actions import ForgeActions, ForgeRun
 from coterie.forge.repositories.git import GitRepository
+from coterie.forge.shared_actions import SharingRepositories
 from coterie.node.interface import Node
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.disk import make_private_dir
@@ -162,6 +163,7 @@ class RelayServer:
         grant = replace(
             grant,
             reads_shared_actions=authority.reads_shared_actions,
+            sharing=SharingRepositories(self.node, self.find_access),
             is_dependabot=authority.origin == "dependabot",
             reports_redirects=request.reports_redirects,
             created_commits=created,

@@ -24,7 +24,7 @@ def build_failing_workflow(path: str, text: str, event: str, error: UserError) -
             for problem in error.problems[:ERRORS_MAX]
         ]
     step = {
-        "name": _quote(error.message.partition("\n")[0][:MESSAGE_CHARS_MAX]),
+        "name": _quote(error.message.partition("\n")[0].partition(". ")[0][:MESSAGE_CHARS_MAX]),
         "env": {"ERRORS": _quote("\n".join(commands))},
         "shell": "sh",
         "run": 'printf "%s\\n" "$ERRORS"; exit 1',

@@ -13,7 +13,7 @@ from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
-from coterie.forge.shared_actions import find_shared_remote
+from coterie.forge.shared_actions import SharingRepositories, find_shared_remote
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.events.filter_pattern import find_including_pattern
@@ -60,10 +60,11 @@ class Subscription:
     """Returns the forge's description of the repository. Raises UserError."""
     read_modes: Callable[[], Mapping[str, str]] = dict
     """Returns the current modes of the workflows. A poll must apply those that it has after reading the forge."""
+    sharing: SharingRepositories | None = None
 
     async def find_shared(self, full_name: str) -> PrivateRemote | None:
-        """Return how to fetch a private repository whose workflows this one may call. Raise TryLater on failure."""
-        return await find_shared_remote(self.api, self.repository, full_name) if self.api else None
+        """Return how to fetch a private repository whose workflows this one may call. May raise UserError."""
+        return await find_shared_remote(self.api, self.repository, full_name, self.sharing) if self.api else None
 
     def get_mode(self, path: str) -> Mode:
         return get_mode(self.read_modes(), path)

@@ -26,6 +26,7 @@ from coterie.forge.repositories.directories import find_default_branch
 from coterie.forge.repositories.forge_queries import Document, RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.shared_actions import SharingRepositories
 from coterie.forge.sync.added_list import AddedEntry, AddedList
 from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
@@ -136,7 +137,12 @@ class AddedRepositories:
             subscription,
             is_removed=lambda: repositories.get(repository.id) is None,
             read_modes=partial(read_modes, self.node, repository.id),
+            sharing=SharingRepositories(self.node, self._find_access_by_id),
         )
+
+    async def _find_access_by_id(self, repository_id: str) -> RepositoryAccess | None:
+        repository = self.node.coterie.repositories.get(repository_id)
+        return await self.find_access(repository) if repository else None
 
     async def _subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
         cursors = SharedCursors(self.node, repository.cursor_topic)

@@ -60,6 +60,7 @@ class RepositoryCommands:
         reuse_results: bool | None = None,
         *,
         is_shared: bool = False,
+        share_workflows: bool | None = None,
         notes: list[str] | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
@@ -101,6 +102,7 @@ class RepositoryCommands:
                 reuses=reuse_results,
             )
             repository = self._choose_comment_commands(repository, recorded, comment_commands)
+            repository = _choose_workflow_sharing(repository, recorded, share_workflows)
             if repository.state:
                 raise UserError(f"{repository.name} is archived", "unarchive it first")
             replaced = self._find_replaced(repository)
@@ -267,6 +269,14 @@ async def _select_workflows(subscription: Subscription, git: GitRepository, file
     if OTHERS in names:
         return changes
     return changes | {OTHERS: "off"} | {name: "run" for name in names if modes.get(name) != "moved"}
+
+
+def _choose_workflow_sharing(new: Repository, recorded: Repository | None, choice: bool | None) -> Repository:
+    if choice and new.host_type not in DIALECTS:
+        raise UserError(f"{new.name} is not on a forge, so it has no owner to share with", "omit --share-workflows")
+    if choice is None:
+        return replace(new, shared_with=recorded.shared_with if recorded else "")
+    return replace(new, shared_with=new.hosted_owner if choice else "")
 
 
 def _merge(

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from coterie.cluster.diagnosis.rule_support import describe_reused_gates
+from coterie.cluster.diagnosis.rule_support import describe_reused_gates, describe_unshared_workflows
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
@@ -14,6 +14,7 @@ from coterie.forge.credentials.tokens import format_token_advice, needs_new_toke
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.sync.added_poller import READY, read_pollers
+from coterie.formats.humanize import format_names
 from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.dialects import DIALECTS
@@ -75,6 +76,7 @@ def build_repository_view(
         warnings=(
             *list_handover_problems(node, repository),
             *(describe_reused_gates(node) if repository.reuse_results else ()),
+            *(_check_callers(node, repository) if repository.shares_workflows else ()),
             *list_expiries(node, repository).values(),
             *_check_apps(node, repository, warnings),
             *audit,
@@ -84,11 +86,24 @@ def build_repository_view(
         default_permissions=repository.default_permissions or "read",
         comment_commands=repository.comment_commands.isdecimal(),
         reuses_results=bool(repository.reuse_results),
+        shares_workflows=repository.shares_workflows,
         is_public=repository.visibility == "public",
         pull_requests=tuple(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
         ),
     )
+
+
+def _check_callers(node: Node, shared: Repository) -> Iterator[str]:
+    """Name the machines that poll the owner's private repositories, but could not give them the shared workflows."""
+    callers = (item for item in node.coterie.repositories if item.hosted_owner == shared.hosted_owner)
+    pollers = {member for item in callers if item.visibility == "private" for member in read_pollers(node, item)}
+    if names := sorted(map(node.members.get_name, pollers.difference(read_pollers(node, shared)))):
+        yield (
+            f"its workflows are unavailable to the repositories that {format_names(names)} may poll; run `coterie "
+            f"repository add {shared.server_url}/{shared.full_name}` there, or add --shared for all servers"
+        )
+    yield from describe_unshared_workflows(node)
 
 
 def add_token_advice(problem: str, repository: Repository) -> str:

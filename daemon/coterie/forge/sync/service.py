@@ -219,6 +219,7 @@ class RepositoryService:
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
         is_shared: bool = False,
+        share_workflows: bool | None = None,
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
         notes: list[str] = []
@@ -232,6 +233,7 @@ class RepositoryService:
             comment_commands=comment_commands,
             reuse_results=reuse_results,
             is_shared=is_shared,
+            share_workflows=share_workflows,
             notes=notes,
         )
         warnings = await self.audit_added(repository) if self.audit_added else []

@@ -72,8 +72,7 @@ _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
 _REMOTE_URLS: Final = ("https://", "http://", "git://", "ssh://")
 _PUBLIC_MARKER: Final = "refs/@public"
 _CREDENTIALS_HINT: Final = (
-    "Actions are fetched without this machine's Git credentials. For a private action, share it in its repository's "
-    "Actions settings on GitHub and let the token read its Administration, set action_mirrors, or set "
+    "Actions are fetched without this machine's Git credentials. For a private action, set action_mirrors, or set "
     "action_credentials: true to use them for trusted jobs"
 )
 _UNTRUSTED_CERTIFICATE: Final = re.compile("certificate (?:verification failed|problem)")
@@ -129,8 +128,9 @@ class ActionSources:
     is_trusted: bool = True
     has_withheld: bool = False
     find_shared: RemoteFinder | None = None
-    local_owner: str = ""
-    """An owner whose shared repositories take precedence, because its name at `url` may be someone else's."""
+    forge_url: str = ""
+    owner: str = ""
+    """The owner of the run's repository on `forge_url`. Only its repositories can be shared with the run."""
     trace: JobTrace | None = field(default=None, compare=False)
     commits: dict[str, LocalCommit] | None = field(default=None, compare=False)
     """If set, receives the commit of each downloaded `RepositoryAction.version`."""
@@ -139,10 +139,8 @@ class ActionSources:
 
     def with_shared(self, find_shared: RemoteFinder | None, run: RunMetadata) -> "ActionSources":
         """Return the sources for a run that can use what `find_shared` provides."""
-        dialect = DIALECTS.get(run.host_type)
-        is_local = dialect and dialect.hosts_own_actions and run.server_url not in (SERVER_URL, self.url.rstrip("/"))
-        owner = run.repository.partition("/")[0].lower() if is_local else ""
-        return replace(self, find_shared=find_shared, local_owner=owner)
+        owner = run.repository.partition("/")[0].lower() if run.host_type in DIALECTS else ""
+        return replace(self, find_shared=find_shared, forge_url=run.server_url or SERVER_URL, owner=owner)
 
     def for_untrusted(self) -> "ActionSources":
         """Return the sources for a job that may read only what is public."""
@@ -227,7 +225,10 @@ class ActionSources:
                 f"fetching is disabled{'' if self.url else ' by an empty `action_url`'}. {self._format_hint(action)}"
             )
         cache_dir = self.cache / _get_owner_dir(action).lower() / action.name.lower()
-        is_local = action.owner.lower() == self.local_owner
+        # On another server than the run's forge, the owner's name may be someone else's.
+        is_local = (
+            not action.host and self._is_owners(action) and self.forge_url not in (SERVER_URL, self.url.rstrip("/"))
+        )
         if is_local and (commit := await self._fetch_if_shared(action, cache_dir)):
             return commit
         try:
@@ -238,8 +239,14 @@ class ActionSources:
             return commit
 
     async def _fetch_if_shared(self, action: RepositoryAction, cache_dir: Path) -> LocalCommit | None:
-        remote = None if action.host or self.find_shared is None else await self.find_shared(action.repository)
+        remote = await self.find_shared(action.repository) if self.find_shared and self._is_on_forge(action) else None
         return await _fetch_shared(remote, action, cache_dir.with_name(f"{cache_dir.name}@shared")) if remote else None
+
+    def _is_on_forge(self, action: RepositoryAction) -> bool:
+        return not action.host or f"{action.scheme}://{action.host}" == self.forge_url.lower()
+
+    def _is_owners(self, action: RepositoryAction) -> bool:
+        return action.owner.lower() == self.owner and self._is_on_forge(action)
 
     def find_mirror(self, owner: str, name: str) -> Path | None:
         """Return the Git directory of a mirrored repository, if any. `owner` and `name` may be untrusted input."""
@@ -299,6 +306,9 @@ class ActionSources:
         error_class = (
             ActionUnreachable if _NO_NETWORK.search(message) else _AccessDenied if is_denied else _classify(message)
         )
+        if is_denied and self.is_trusted and self.find_shared and self._is_owners(action):
+            command = f"coterie repository add {self.forge_url}/{action.repository} --share-workflows"
+            return error_class(f"{message}. If it is private, let its owner's private repositories use it: {command}")
         hint = f"{_CREDENTIALS_HINT}. " if is_denied and self.is_trusted and not self.uses_credentials else ""
         if _UNTRUSTED_CERTIFICATE.search(message):
             hint = f"{_CERTIFICATE_HINT}. "
