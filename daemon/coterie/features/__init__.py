@@ -47,6 +47,8 @@ class Feature(NamedTuple):
     """A function that also takes a `Client` or None, and yields `Check`s for the workflows in the current directory."""
     obstacles: str = ""
     """A function that takes a finished `DryRun` and returns its `Obstacle`s."""
+    moved_obstacles: str = ""
+    """An async function that takes jobs by workflow, the `JobRunner` and their tree, and returns their `Obstacle`s."""
     open_page: str = ""
     """A function that takes a `Client`, a page's path and whether to print JSON, and shows the page for `--web`."""
     settings: str = ""

@@ -5,27 +5,22 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.workflow_modes import get_file_name
+from coterie.features.migration.obstacles import find_job_obstacles, find_trigger_obstacles
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.check_names import format_check_name, read_workflow_name
 from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.reporting.commit_runs import REPORTED_EVENTS
+from coterie.forge.repositories.commit_files import list_workflow_files
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
 from coterie.forge.repositories.pushing_steps import appears_to_push
 from coterie_protocols.dialects import get_moved_dialect
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.workflow.authority.token_permissions import (
-    WRITE_ALL,
-    get_default_permissions,
-    requests_identity,
-    resolve_permissions,
-)
-from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_identity
+from coterie_protocols.workflow.authority.token_permissions import get_default_permissions, resolve_permissions
+from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX
 from coterie_protocols.workflow.events.trigger_filters import matches_workflow
-from coterie_protocols.workflow.model import PlannedJob, Step, Submission, Trigger
+from coterie_protocols.workflow.model import PlannedJob, Submission, Trigger
 from coterie_protocols.workflow.planning.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.planning.job_names import format_job_name
 from coterie_protocols.workflow.planning.plan import plan_workflow, read_workflow
@@ -34,16 +29,9 @@ from coterie_protocols.workflow.secrets.secret_usage import (
     SecretUsage,
     find_environments_by_secret,
     find_secret_usage,
-    mentions_token,
 )
 from coterie_protocols.workflow.secrets.secret_validation import list_token_names
-from coterie_protocols.workflow.syntax.action_reference import iter_action_names
 
-_HOSTED_ACTIONS: Final = {
-    "actions/deploy-pages": "it deploys to GitHub Pages",
-    "github/codeql-action": "it uploads to GitHub's code scanning",
-}
-_MERGE_COMMAND: Final = re.compile(r"\bgh +pr +merge\b")
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?\}\}", re.DOTALL)
 _UNKNOWN: Final = "\1"
 """Stands for the part of a job's name that depends on the results of other jobs."""
@@ -59,7 +47,9 @@ class Assessment:
     title: str
     """The name as in its checks."""
     triggers: Sequence[Trigger] = ()
-    obstacles: list[str] = field(default_factory=list[str])
+    obstacles: dict[str, str] = field(default_factory=dict[str, str])
+    """Each reason why it has to stay on the forge, and the change that removes that reason."""
+    planned_jobs: list[tuple[Submission, PlannedJob]] = field(default_factory=list[tuple[Submission, PlannedJob]])
     job_keys: Sequence[str] = ()
     jobs: list[str] = field(default_factory=list[str])
     open_jobs: list[str] = field(default_factory=list[str])
@@ -71,6 +61,11 @@ class Assessment:
     """Whether a step appears to push commits."""
     has_own_secrets: bool = False
     pushes_without_permission: bool = False
+
+    @property
+    def is_readable(self) -> bool:
+        """False if it could not be planned, so that its checks are unknown."""
+        return bool(self.job_keys)
 
     def list_check_names(self, host_type: str) -> set[str]:
         """Return the names of the checks of the jobs that are known."""
@@ -111,7 +106,8 @@ class Assessment:
 
 async def assess_workflows(workflows: CommitWorkflows, commit: str) -> dict[str, Assessment]:
     """Return the workflows of a commit by file name, except those that are only called. May raise UserError."""
-    assessments = [await _assess(workflows, commit, path) for path in await workflows.read_files(commit)]
+    files = await list_workflow_files(workflows.git, commit, workflows.subscription.workflow_dirs)
+    assessments = [await _assess(workflows, commit, path) for path, _, _ in files]
     return {
         item.file: item for item in assessments if {trigger.event for trigger in item.triggers} != {"workflow_call"}
     }
@@ -130,8 +126,11 @@ def describe_link(first: Assessment, second: Assessment) -> str:
 
 async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessment:
     files, subscription = await workflows.read_files(commit), workflows.subscription
-    title, submitter = read_workflow_name(files[path]), workflows.starter.registry.submitter
+    title, submitter = read_workflow_name(files.get(path, "")), workflows.starter.registry.submitter
     assessment = Assessment(get_file_name(path), path, title.strip() or get_file_name(path), title)
+    if path not in files:
+        assessment.obstacles[f"it is longer than {TEXT_CHARS_MAX} characters"] = "split it into smaller workflows"
+        return assessment
     event = RepositoryEvent("push", "", subscription.default_ref, commit, "", {})
     try:
         request = workflows.build_request(path, files, event)
@@ -145,7 +144,8 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
     except TRANSIENT_ERRORS:
         raise
     except UserError as error:
-        assessment.obstacles.append(f"it cannot be planned: {error.message.partition(chr(10))[0]}")
+        reason = f"it cannot be planned: {error.message.partition(chr(10))[0]}"
+        assessment.obstacles[reason] = error.hint or f"correct the file; for details, run: coterie run {path} --dry-run"
         return assessment
     submission = Submission(
         plan, plan.events[0], request.payload, {}, request.git, {**request.files, path: files[path]}
@@ -153,8 +153,7 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
     assessment.triggers, assessment.usage = plan.triggers, find_secret_usage(submission.files.values())
     assessment.job_keys = [job.job for job in plan.jobs]
     assessment.environments_by_secret = find_environments_by_secret(files[path])
-    if unserved := sorted(set[str]().union(*map(subscription.list_unserved, plan.triggers))):
-        assessment.obstacles.append(f"these of its triggers are not served: {', '.join(unserved)}")
+    assessment.obstacles.update(find_trigger_obstacles(plan.triggers, subscription))
     repository = workflows.repository
     assessment.has_own_secrets = bool(assessment.usage.secrets - list_token_names(repository.host_type))
     pushes_by_job: dict[tuple[str, str], bool] = {}  # the jobs of a matrix have the same steps
@@ -167,8 +166,8 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
             assessment.pushes = True
             assessment.pushes_without_permission |= permissions.get("contents") != "write"
         (assessment.open_jobs if job.deferred or job.call else assessment.jobs).append(name)
-        assessment.obstacles += _list_obstacles(called, job, workflows.starter.node, repository.host_type)
-    assessment.obstacles = list(dict.fromkeys(assessment.obstacles))
+        assessment.planned_jobs.append((called, job))
+        assessment.obstacles.update(find_job_obstacles(called, job, workflows.starter.node, repository))
     return assessment
 
 
@@ -190,33 +189,3 @@ def _iter_jobs(submission: Submission, prefix: str, host_type: str) -> Iterator[
 def _read_open_name(submission: Submission, job: PlannedJob) -> str:
     workflow, _, _ = read_workflow(submission.plan.file, submission.files[submission.plan.file])
     return _EXPRESSION.sub(_UNKNOWN, next(item.name or item.key for item in workflow.jobs if item.key == job.job))
-
-
-def _uses(step: Step, *prefixes: str) -> bool:
-    return any(name.lower().startswith(prefixes) for name in iter_action_names(step.uses))
-
-
-def _list_obstacles(submission: Submission, job: PlannedJob, replica: ReplicaQueries, host_type: str) -> Iterator[str]:
-    def is_offered(*labels: str) -> bool:
-        return any(replica.capacity.offers(peer, labels) for peer in replica.members.find_with_role("work"))
-
-    if job.labels and not is_offered(*job.labels):
-        missing = [label for label in job.labels if not is_offered(label)] or job.labels
-        yield f"no machine has the {'label' if len(missing) == 1 else 'labels'} {', '.join(missing)}"
-    hosted = [reason for name, reason in _HOSTED_ACTIONS.items() if any(_uses(step, name) for step in job.steps)]
-    yield from hosted
-    if not hosted and requests_identity(submission, job.job):
-        if needs_forge_identity(job.steps):
-            yield "it needs the forge's OpenID Connect token, as for trusted publishing"
-        elif not list_signers(replica):
-            yield "it needs an OpenID Connect token; run `coterie oidc --enable`, and let its service trust that issuer"
-    permissions = resolve_permissions(submission, job.job)
-    if permissions.get("packages") == "write" and permissions != WRITE_ALL:
-        yield "it publishes packages with the forge's own token"
-    for step in job.steps:
-        if _uses(step, "docker/login-action") and mentions_token(step.with_.get("password", ""), host_type):
-            yield "it logs in to a registry with the forge's own token"
-        env = {**submission.plan.env, **job.env, **step.env}
-        token = env.get("GH_TOKEN") or env.get("GITHUB_TOKEN", "")
-        if _MERGE_COMMAND.search(step.run or "") and mentions_token(token, host_type):
-            yield "it merges pull requests with the forge's own token"

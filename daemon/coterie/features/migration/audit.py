@@ -1,5 +1,6 @@
 """Looks for what only the forge can tell: workflows that run twice, checks that never arrive, and expiring tokens."""
 
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import permutations
@@ -148,6 +149,12 @@ def _check_token(response: ApiResponse) -> Iterator[str]:
 def _list_warnings(state: MigrationState) -> Iterator[str]:
     if twice := [file for file in state.assessments if len(_find_sides(state, file)) > 1]:
         yield f"these workflows also run on the forge's Actions; stop that with `{_MIGRATE} --move`: {', '.join(twice)}"
+    for file in state.list_new():
+        command = shlex.join((*_MIGRATE.split(), state.repository.url, "--move"))
+        if state.assessments[file].obstacles:
+            yield f"{file} is new, and has to stay on the forge; to see why and dismiss this warning: {command}"
+        else:
+            yield f"{file} is new, and runs only on the forge; to move it: {command} -w {shlex.quote(file)}"
     yield from list_outages(state)
 
 
@@ -188,7 +195,7 @@ def _explain_missing_check(state: MigrationState, check: RequiredCheck) -> str:
         else:
             item = state.assessments.get(file) if state.get_mode(file) == "run" else None
             is_reported = item is not None and (not job or job.partition(" (")[0] in item.job_keys)
-        return "" if is_reported else "no workflow reports that name; change the rule"
+        return "" if is_reported else _explain_lost_check(state, "the rule")
     providers = state.find_providers(check)
     if not providers:
         has_moved = build_binding_key(check) in state.read_undo_notes()
@@ -196,11 +203,19 @@ def _explain_missing_check(state: MigrationState, check: RequiredCheck) -> str:
             return _BOUND if has_moved else ""
         is_lost = has_moved or any(state.get_mode(file) == "moved" for file in state.find_owners(check))
         if is_lost:
-            return "no workflow reports that name; change the rule or the job's `name`"
+            return _explain_lost_check(state, "the rule or the job's `name`")
         is_doubtful = check.source == "actions" and "moved" in map(state.get_mode, state.assessments)
+        if is_doubtful and not all(item.is_readable for item in state.assessments.values()):
+            return ""  # a workflow that cannot be read may report it on the forge
         return "only from the forge's Actions; if a moved workflow reports it, allow any source" if is_doubtful else ""
     if any(state.forge_states.get(file) != "disabled" for file in providers):
         return ""
     if not any(state.get_mode(file) == "moved" for file in providers):
         return f"{providers[0]} is disabled on the forge; to report that name: {_MIGRATE} --move -w {providers[0]}"
     return _BOUND if check.source == "actions" else ""
+
+
+def _explain_lost_check(state: MigrationState, subject: str) -> str:
+    if unreadable := ", ".join(file for file, item in state.assessments.items() if not item.is_readable):
+        return f"it may belong to a workflow that cannot be read; see `{_MIGRATE}`: {unreadable}"
+    return f"no workflow reports that name; change {subject}"

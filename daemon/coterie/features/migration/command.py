@@ -2,7 +2,7 @@
 
 import shlex
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import click
 
@@ -24,6 +24,12 @@ _NEXT: Final = {
     "plan": "to try the workflows beside the forge's, add --shadow; to move them, add --move",
     "shadow": "to compare the results, repeat the command without --shadow; to move the workflows, use --move",
     "move": "to go back, use --undo",
+}
+
+_Advice = Literal["remedies", "warnings"]
+_ADVICE: Final[dict[_Advice, str]] = {
+    "remedies": "The workflows that stay:",
+    "warnings": "These can move, but would probably fail:",
 }
 
 
@@ -109,7 +115,7 @@ def _send_step(client: Client, request: Body) -> MigrationDocument:
 def _confirm(preview: MigrationDocument, step: str) -> None:
     for change in preview["changes"]:
         print_message(f"this will {change}")
-    for note in preview["notes"]:
+    for note in (*preview["notes"], *(f"warning: {line}" for line in _list_advice(preview, "warnings"))):
         print_message(note)
     if step == "move" and preview["secrets"]:
         print_message(f"warning: these secrets are not set: {', '.join(item['name'] for item in preview['secrets'])}")
@@ -137,6 +143,9 @@ def _format_command(secret: MissingSecretDocument, repository: str) -> str:
 def _print_plan(document: MigrationDocument) -> None:
     rows = [[item["file"], item["on_forge"], _MODES[item["mode"]], _describe(item)] for item in document["workflows"]]
     print_table(["workflow", "on the forge", "here", "plan"], rows)
+    for kind, heading in _ADVICE.items():
+        if lines := _list_advice(document, kind):
+            print_text("\n  ".join((f"\n{heading}", *lines)))
     if document["checks"]:
         print_text("")
         rows = [
@@ -164,10 +173,21 @@ def _print_plan(document: MigrationDocument) -> None:
         print_message(note)
 
 
+def _list_advice(document: MigrationDocument, kind: _Advice) -> list[str]:
+    """Return each remedy or warning once, after the workflows that it concerns."""
+    files: dict[str, dict[str, None]] = {}
+    for item in document["workflows"]:
+        for text in item.get(kind, ()) if item["mode"] != "moved" or kind == "warnings" else ():  # 0.4.0 sends none
+            files.setdefault(text, {})[item["file"]] = None
+    return [f"{', '.join(names)}: {text}" for text, names in files.items()]
+
+
 def _describe(workflow: MigratedWorkflowDocument) -> str:
     if workflow["mode"] == "moved":
         return "moved"
-    return f"stays: {'; '.join(workflow['obstacles'])}" if workflow["obstacles"] else "can move"
+    if workflow["obstacles"]:
+        return f"stays: {'; '.join(workflow['obstacles'])}"
+    return "can move, with warnings" if workflow.get("warnings") else "can move"
 
 
 def _format_result(result: str, seconds: float | None) -> str:

@@ -3,7 +3,7 @@
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 """
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 
 class MigratedWorkflowDocument(TypedDict):
@@ -12,6 +12,8 @@ class MigratedWorkflowDocument(TypedDict):
     mode: Literal["run", "moved", "shadow", "off"]
     on_forge: Literal["active", "disabled", "unknown"]
     obstacles: list[str]
+    remedies: NotRequired[list[str]]
+    warnings: NotRequired[list[str]]
 
 
 class MissingSecretDocument(TypedDict):

@@ -11,4 +11,5 @@ def install(host: FeatureHost) -> None:
     auditor = Auditor(repositories.added_poller)
     repositories.audit_added = auditor.audit_added
     host.extensions.tasks.append(auditor.run)
-    add_migration_routes(host.extensions.routes, MigrationService(repositories.commands, host.shared_values, auditor))
+    service = MigrationService(repositories.commands, host.shared_values, auditor, host.jobs)
+    add_migration_routes(host.extensions.routes, service)

@@ -19,36 +19,40 @@ from coterie_protocols.workflow.secrets.secret_usage import ALL
 def complete_obstacles(state: MigrationState, importer: Importer) -> None:
     """Add the obstacles that depend on the forge's settings or on other workflows."""
     for check in (check for check in state.rules or () if not state.find_providers(check)):
-        for file in state.find_owners(check):
-            state.assessments[file].obstacles.append(_explain_unreported(check, state.dialect))
+        for item in (state.assessments[file] for file in state.find_owners(check)):
+            item.obstacles.update([_explain_unreported(check, state.dialect)] if item.is_readable else ())
     for file, item in state.assessments.items():
-        if name := state.find_required_own_name(file):
-            item.obstacles.append(f"a rule requires its check {name!r}, which a move renames (remove it from the rule)")
-        item.obstacles += _check_environments(item.usage.environments - {""}, importer)
+        if item.is_readable and (name := state.find_required_own_name(file)):
+            item.obstacles[f"a rule requires its check {name!r}, which a move renames"] = "remove it from the rule"
+        item.obstacles.update(_check_environments(item.usage.environments - {""}, importer))
     own = {file for file, item in state.assessments.items() if item.obstacles}
     for file in state.assessments.keys() - own:
         item = state.assessments[file]
-        if staying := sorted(own.intersection(state.find_linked([file]))):
-            causes = ((describe_link(item, state.assessments[other]), other) for other in staying)
-            item.obstacles += (f"{cause or 'other workflows link it to'} {other}" for cause, other in causes)
+        for other in sorted(own.intersection(state.find_linked([file]))):
+            cause = describe_link(item, state.assessments[other]) or "other workflows link it to"
+            item.obstacles[f"{cause} {other}"] = f"it can move together with {other}"
 
 
-def _explain_unreported(check: RequiredCheck, dialect: Dialect) -> str:
+def _explain_unreported(check: RequiredCheck, dialect: Dialect) -> tuple[str, str]:
     # The name has an emoji, or an expression that Gitea leaves as it is.
     if not dialect.qualifies_check_names or "$" in check.name:
-        return f"it could not report the required check {check.name!r}"
-    return f"none of its jobs has the name of the required check {check.name!r} (change the rule or the job's `name`)"
+        return f"it could not report the required check {check.name!r}", "require a job with a plain `name` instead"
+    return f"none of its jobs has the name of the required check {check.name!r}", "change the rule or the job's `name`"
 
 
-def _check_environments(names: set[str], importer: Importer) -> Iterator[str]:
+def _check_environments(names: set[str], importer: Importer) -> Iterator[tuple[str, str]]:
     repository = importer.repository.name
+
+    def format_command(name: str) -> str:
+        return shlex.join(("coterie", "environment", "set", name, "--repository", repository, "--shared"))
+
     for name in sorted(importer.conflicts if ALL in names else importer.conflicts & names):
-        command = shlex.join(("coterie", "environment", "set", name, "--repository", repository, "--shared"))
-        yield f"the environment {name} has rules both on the forge and here (set all that should apply: {command})"
+        remedy = f"set all that should apply: {format_command(name)}"
+        yield f"the environment {name} has rules both on the forge and here", remedy
     if not importer.has_environments and any(
         name == ALL or not importer.sharing.has("environment", repository, name) for name in names
     ):
-        yield "the token cannot read the rules of its environments"
+        yield "the token cannot read the rules of its environments", "pass one that can read Actions, with --with-token"
 
 
 def choose_workflows(state: MigrationState, step: MigrationStep, files: Sequence[str]) -> list[str]:
@@ -58,9 +62,8 @@ def choose_workflows(state: MigrationState, step: MigrationStep, files: Sequence
         if file not in assessments and file not in touched:
             raise NotFound(f"{state.repository.name} has no workflow {file}", suggest_names(file, assessments))
         if step != "undo" and file in assessments and (obstacles := assessments[file].obstacles):
-            raise UserError(
-                f"{file} has to stay on the forge: {'; '.join(obstacles)}", "see: coterie repository migrate"
-            )
+            remedies = "; ".join(dict.fromkeys(obstacles.values()))
+            raise UserError(f"{file} has to stay on the forge: {'; '.join(obstacles)}", remedies)
     linked = state.find_linked([file for file in files if file in assessments])
     named = list(dict.fromkeys((*files, *linked) if files else (*assessments, *touched)))
     if step == "undo":

@@ -5,6 +5,8 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.workflow_modes import OTHERS, get_file_name, write_modes
 from coterie.features.migration.audit import Auditor, list_outages
@@ -18,7 +20,8 @@ from coterie.features.migration.plan import (
     list_move_warnings,
     list_staying,
 )
-from coterie.features.migration.state import MigrationState, fetch_state, require_api
+from coterie.features.migration.predictions import predict_failures
+from coterie.features.migration.state import SEEN_PREFIX, MigrationState, fetch_state, require_api
 from coterie.features.migration.unfinished_runs import describe_runs_here, describe_runs_on_forge, find_waiting_runs
 from coterie.features.migration.views import (
     MigratedWorkflowView,
@@ -44,6 +47,8 @@ class MigrationService:
     commands: RepositoryCommands
     sharing: SharedValueService
     auditor: Auditor
+    runner: JobRunner | None = None
+    """The runner for which failures are predicted."""
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def migrate(
@@ -86,6 +91,8 @@ class MigrationService:
             changes = handover.describe_undo() if step == "undo" else handover.describe_move() if step == "move" else []
             if confirmed is not None and confirmed != (*chosen, *changes):
                 raise TryLater("the plan has changed since it was confirmed", "run the same command again")
+            movable = (file for file in chosen if step != "undo" and file in state.assessments)
+            warnings = await predict_failures(state, movable, self.runner) if self.runner else {}
             if step == "plan" or (step == "move" and is_dry_run):
                 notes += list_move_warnings(handover)
             if step != "plan" and not is_dry_run:
@@ -104,7 +111,8 @@ class MigrationService:
                 repository=repository.name,
                 workflows=tuple(
                     MigratedWorkflowView(
-                        file, item.name, state.get_mode(file), state.forge_states.get(file), (*item.obstacles,)
+                        *(file, item.name, state.get_mode(file), state.forge_states.get(file)),
+                        *((*item.obstacles,), (*item.obstacles.values(),), (*warnings.get(file, ()),)),
                     )
                     for file, item in state.assessments.items()
                 ),
@@ -144,6 +152,9 @@ class MigrationService:
         if step != "move":
             return await handover.undo()
         notes = await handover.move()
+        if state.list_touched():
+            seen = {SEEN_PREFIX + file: "yes" for file in state.assessments}
+            await update_notes(self.sharing.node, state.undo_topic, seen)
         if files and await self.commands.enable_comment_commands(state.repository.id):
             api = require_api(state.workflows.subscription)
             notes += await find_command_obstacles(api, state.repository.full_name) or [

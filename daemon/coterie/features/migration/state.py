@@ -26,6 +26,8 @@ BINDING_PREFIX: Final = "binding/"
 """Starts the key of the note with the App of a moved workflow's required check, or 0 if it had none."""
 WRITE_DEFAULT_KEY: Final = "option/default-permissions"
 """The key of a note that exists if a move has given jobs without `permissions` write access."""
+SEEN_PREFIX: Final = "seen/"
+"""Followed by a file name, the key of a note that exists if a move has considered that workflow."""
 OWN_PREFIX: Final = "coterie: "
 """Starts the names of the checks of a workflow that has not moved."""
 
@@ -70,6 +72,18 @@ class MigrationState:
         """Return the workflows that are disabled on the forge, but not by a move. That may be on purpose."""
         touched, get_state = self.list_touched(), self.forge_states.get_effective
         return [file for file in self.assessments if get_state(file) == "disabled" and file not in touched]
+
+    def list_new(self) -> list[str]:
+        """Return the workflows that have appeared since the last move, and that run only on the forge."""
+        if not (touched := self.list_touched()):
+            return []
+        seen = [key.removeprefix(SEEN_PREFIX) for key in self.read_undo_notes() if key.startswith(SEEN_PREFIX)]
+        known = {*seen, *touched, *self.list_disabled()}
+        new = [file for file in self.assessments if file not in known and self.get_mode(file) == "off"]
+        if seen:
+            return new
+        # A move by 0.4.0 has recorded nothing as seen, so leave out the workflows that it had to leave.
+        return [file for file in new if not any(self.assessments[name].obstacles for name in self.find_linked([file]))]
 
     def find_linked(self, files: Sequence[str]) -> list[str]:
         """Return `files`, and the workflows that must run on the same side. A disabled one is never added."""

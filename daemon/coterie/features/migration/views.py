@@ -10,7 +10,8 @@ MigrationStep = Literal["plan", "shadow", "move", "undo"]
 class MigratedWorkflowView:
     """A workflow of the default branch. `obstacles` are the reasons why it has to stay on the forge.
 
-    `mode` says how it runs on the coterie. `on_forge` is `unknown` if the forge's API does not tell.
+    `mode` says how it runs on the coterie. `on_forge` is `unknown` if the forge's API does not tell. `remedies` has,
+    for each obstacle, the change that removes it. `warnings` are the failures that are predicted after a move.
     """
 
     file: str
@@ -18,6 +19,8 @@ class MigratedWorkflowView:
     mode: Literal["run", "moved", "shadow", "off"]
     on_forge: Literal["active", "disabled", "unknown"]
     obstacles: tuple[str, ...]
+    remedies: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

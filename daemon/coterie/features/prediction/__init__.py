@@ -1,4 +1,4 @@
-"""Predicts what will not work on this machine, for `coterie doctor` and for dry runs."""
+"""Predicts what will not work on this machine, for `coterie doctor`, dry runs and migrations."""
 
 from coterie.features import Feature
 
@@ -6,4 +6,5 @@ FEATURE = Feature(
     machine_check="doctor:check_container_engine",
     workflow_checks="doctor:check_workflows",
     obstacles="dry_run:inspect_dry_run",
+    moved_obstacles="moved_jobs:inspect_moved_jobs",
 )

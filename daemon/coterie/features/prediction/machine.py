@@ -43,10 +43,14 @@ class Machine:
 
     settings: RunnerSettings
     search_path: str
+    known_isolation: Isolation | IsolationFailed | None = None
+    """What a daemon has already detected."""
     _engines: dict[EngineChoice, Engine | NoEngine] = field(default_factory=dict[EngineChoice, Engine | NoEngine])
 
     @cached_property
     def _isolation(self) -> Isolation | IsolationFailed:
+        if self.known_isolation is not None:
+            return self.known_isolation
         with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
             try:
                 return trio.run(JobRunner(Path(directory), self.settings).find_isolation)

@@ -29,6 +29,7 @@ from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
+from coterie_protocols.workflow.planning.job_images import list_job_images
 from coterie_protocols.workflow.planning.run_options import is_other_platform
 from coterie_protocols.workflow.secrets.secret_usage import mentions_token
 from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
@@ -133,7 +134,9 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             name = action.repository.lower()
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
-    yield from _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
+    has_image = bool(list_job_images(job.planned.labels, job.submission.options))
+    found = _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
+    yield from (item for item in found if not (has_image and item.kind == "tool"))  # an image's programs are unknown
     permissions, logins = _get_permissions(job), list(filter(_needs_identity, reachable))
     may_have_identity = permissions.get("id-token") == "write"
     if (steps and names_identity(permissions)) or (logins and may_have_identity):

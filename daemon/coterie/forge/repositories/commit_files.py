@@ -29,6 +29,16 @@ _blob_texts = BoundedCache[tuple[Path, str], str](max_weight=CACHED_CHARS_MAX)
 log = structlog.get_logger(__name__)
 
 
+async def check_out(repository: GitRepository, commit: str, temp_dir: Path) -> Path:
+    """Write the files of a commit below an empty directory, and return their root. Raise UserError on failure."""
+    tree = temp_dir / "tree"
+    tree.mkdir()
+    index = {"GIT_INDEX_FILE": str(temp_dir / "index")}
+    await repository.run_git(f"--work-tree={tree}", "read-tree", commit, environ=index)
+    await repository.run_git(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
+    return tree
+
+
 async def pack_commit(
     repository: GitRepository, commit: str, ref: str, out: Path, workflow_dirs: Sequence[str] = (WORKFLOWS_DIR,)
 ) -> None:
@@ -37,11 +47,7 @@ async def pack_commit(
     Raise UserError on failure.
     """
     with create_temporary_tree(out.parent, "commit-") as temp_dir:
-        tree = temp_dir / "tree"
-        tree.mkdir()
-        index = {"GIT_INDEX_FILE": str(temp_dir / "index")}
-        await repository.run_git(f"--work-tree={tree}", "read-tree", commit, environ=index)
-        await repository.run_git(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
+        tree = await check_out(repository, commit, temp_dir)
         workflow_texts = (await read_workflow_files(repository, commit, workflow_dirs)).values()
         required = await trio.to_thread.run_sync(find_requirements, tree, workflow_texts)
         parents = await _list_parents_of_own_merge(repository, commit, ref) if required.deepens else []

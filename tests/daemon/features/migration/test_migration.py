@@ -158,7 +158,7 @@ async def test_a_cloud_login_can_move_once_there_is_a_signer(world: World) -> No
 
     async def list_obstacles() -> list[str]:
         plan = await world.migrate("plan")
-        return [reason for item in plan.workflows if item.file == "cloud.yml" for reason in item.obstacles]
+        return [reason for item in plan.workflows if item.file == "cloud.yml" for reason in item.remedies]
 
     assert ["coterie oidc --enable" in reason for reason in await list_obstacles()] == [True]
     note = build_notes(world.harness.replica.me)[-1]

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -96,3 +97,18 @@ def test_a_token_is_needed(tmp_path: Path, scale_set: FakeScaleSet, monkeypatch:
     monkeypatch.setenv("GITHUB_TOKEN", "")
     monkeypatch.setenv("PATH", os.defpath)
     run_coterie("github", "runners", "--owner", "acme", home=tmp_path).assert_error(2, "no token", "admin:org")
+
+
+def test_the_guide_to_other_platforms_serves_the_label_in_its_workflow(tmp_path: Path, scale_set: FakeScaleSet) -> None:
+    guide = (Path(__file__).parents[4] / "docs/guides/other-platforms.md").read_text()
+    program = install_fake_runner(tmp_path / "program")
+    [command] = re.findall(r"^coterie github runners (.*)", guide, re.MULTILINE)
+    process = start_runners(tmp_path, *command.replace("/opt/actions-runner", str(program)).split())
+    try:
+        scale_set.wait_until(lambda: scale_set.capacity > 0, 60.0)
+        scale_set.queue_jobs()
+        scale_set.wait_until(scale_set.are_all_jobs_completed, 60.0)
+    finally:
+        process.send_signal(signal.SIGINT)
+    assert wait_for_exit(process).code == 0
+    assert [item["name"] for item in scale_set.scale_sets] == re.findall(r"&& '(\w+)'", guide)
