@@ -1,6 +1,7 @@
 """Tests joining real daemons with short invitation tokens."""
 
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,8 +9,9 @@ import pytest
 
 from coterie.app.init_and_join import init_coterie, join
 from coterie_protocols.errors import UserError
-from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie, until
+from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, run_coterie, until
 
+OFFLINE = {"public_network": False, "local_discovery": False, "port_mapping": False, "container_engine": "none"}
 ONE_MACHINE = {"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0}
 
 
@@ -79,10 +81,32 @@ def test_joining_peer_waits_until_a_member_is_reachable(
         )
         assert "waiting to join" in three.run_command("network", "status").stdout
         assert three.run_command("bootstrap", "history").code == 0
+        changed = three.run_command("config", "set", "slots", "7", "--config", tmp_path / "three.yaml")
+        assert "needs no restart" in changed.stderr
         one.listen = address
         one.start().wait_until_ready()
         three.wait_until_ready()
-        until(three.client.status, lambda it: it["members"] == 3, 30)
+        until(three.client.status, lambda it: (it["members"], it["slots"]) == (3, 7), 30)
+
+
+def test_joining_peer_restarts_with_a_bootstrap_address(tmp_path: Path) -> None:
+    init_coterie(tmp_path / "one", "office")
+    one = DaemonProcess(tmp_path / "one", settings=OFFLINE)
+    # A restart repeats the command line, so this daemon cannot come from the fork server.
+    three = DaemonProcess(tmp_path / "three", settings=OFFLINE, python=Path(sys.executable))
+    with kill_on_exit(one, three):
+        one.start().wait_until_ready()
+        join(three.data_dir, one.client.invite(ONE_MACHINE)["token"], "three", (), 2)
+        one.stop()
+        one.listen = "/ip4/127.0.0.2/tcp/0"
+        three.start()
+        address = one.start().wait_until_ready()["addresses"][0]
+        until(lambda: is_joining(three), bool, START_S_MAX)
+        three.run_command("status").assert_error(75, "`bootstrap`", "coterie restart")
+        changed = three.run_command("config", "set", "bootstrap", address, "--config", tmp_path / "three.yaml")
+        assert "to apply the change, run: coterie restart" in changed.stderr
+        assert "restarted" in three.run_command("restart").stderr
+        assert three.wait_until_ready()["members"] == 2
 
 
 def test_joining_peer_can_be_stopped(tmp_path: Path) -> None:

@@ -65,7 +65,7 @@ def format_validation_errors(problems: Sequence[Mapping[str, Any]]) -> str:
     return "; ".join(messages)
 
 
-def encode_problem(problem: Problem, **extensions: str) -> bytes:
+def encode_problem(problem: Problem, **extensions: str | float) -> bytes:
     """Serialize a problem document, adding the given extension members."""
     return to_json({**asdict(problem), **extensions})
 

@@ -95,6 +95,7 @@ def _create_placeholder_app(
     get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path, routes: Routes
 ) -> Application:
     """Create the application that runs while this machine is not a member."""
+    started_at = trio.current_time()
 
     async def stop_soon() -> None:
         stop()
@@ -106,7 +107,8 @@ def _create_placeholder_app(
 
     async def reject(_: Request) -> Response:
         problem = build_problem(get_error())
-        return Response(encode_problem(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
+        body = encode_problem(problem, data_dir=str(data_dir), uptime_s=trio.current_time() - started_at)
+        return Response(body, problem.status, media_type=MEDIA_TYPE)
 
     app = FastAPI(openapi_url=None)
     routes.add_to(app.router)

@@ -110,9 +110,8 @@ async def _run(
         await serve_removed(settings, removal_notice, notify, control_socket)
         return
     if not membership.is_admitted:
-        admitted = await await_admission(
-            key, membership, settings, build_network_settings(settings, membership, None), notify, control_socket
-        )
+        network = build_network_settings(settings, membership, None)
+        admitted = await await_admission(key, membership, settings, network, notify, control_socket, reloader)
         if admitted is None:
             return
         membership = admitted

@@ -6,6 +6,7 @@ then, the log and the commands report why it is waiting. A removed machine only 
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from copy import copy
 from functools import partial
 from typing import Final
 
@@ -13,6 +14,7 @@ import structlog
 import trio
 
 from coterie.api.routes.network import NetworkView, add_bootstrap_routes, add_network_routes
+from coterie.api.routes.settings import add_settings_routes
 from coterie.api.routing import Routes
 from coterie.api.server import serve_without_daemon
 from coterie.api.socket_file import ControlSocket
@@ -28,6 +30,7 @@ from coterie.node.network.settings import NetworkSettings
 from coterie.node.network.verdict import build_verdict
 from coterie.node.ports.network import KnownAddress, KnownPeer
 from coterie.node.store.sqlite import SqliteStore
+from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.clock.ops import Join
@@ -45,6 +48,9 @@ WARNING_DELAY_S_MAX: Final = 3600.0
 REMOVED_HINT: Final = (
     "to rejoin or join another coterie, run `coterie down`, then `coterie join TOKEN`; old data is kept"
 )
+_BOOTSTRAP_HINT: Final = (
+    "to try another address from `coterie status` on a member, add it to `bootstrap` here, and run `coterie restart`"
+)
 
 StartServing = Callable[[Callable[[], UserError], Routes], None]
 """Starts serving the routes, and rejecting all other commands with the error."""
@@ -57,12 +63,14 @@ async def await_admission(
     network: NetworkSettings,
     notify: SystemdNotifier,
     control_socket: ControlSocket,
+    reloader: SettingsReloader,
 ) -> MembershipRecord | None:
     """Wait until a member admits this peer, then save and return the completed membership record.
 
-    Return None if the daemon is stopped first. Raise NotAllowed if the coterie rejects the invitation.
+    Return None if the daemon is stopped or restarted first. Raise NotAllowed if the coterie rejects the invitation.
     """
     handshake = _JoinHandshake(membership, frozenset(map(extract_peer_id, network.bootstrap)))
+    preview = copy(reloader)  # the original must not see a change before the services that apply it exist
     async with (
         _open_control_socket(settings, notify, control_socket) as (stopping, serve),
         open_network(
@@ -80,12 +88,17 @@ async def await_admission(
         routes = Routes()
         add_network_routes(routes, build_view, open_net)
         add_bootstrap_routes(routes, open_net)
+        add_settings_routes(routes, stopping.set, preview)
         serve(partial(handshake.build_pending_error, open_net), routes)
         notify.ready(handshake.activity)
         nursery.start_soon(_cancel_on_event, stopping, nursery.cancel_scope)
         nursery.start_soon(handshake.log_progress, open_net)
         await handshake.request_admission(open_net)
         nursery.cancel_scope.cancel()
+    if preview.restart_requested:
+        reloader.restart_requested = True
+        notify.reloading("restarting")
+        return None
     if stopping.is_set():
         return None
     admitted = handshake.build_admitted_record(key)
@@ -216,10 +229,9 @@ class _JoinHandshake(NoPeerStore):
             )
         troubles = self.build_view(network).verdict.troubles
         if not troubles:
-            hint = "add another machine's address from its `coterie status` to the `bootstrap` setting"
-            return TryLater(f"still {self.activity}: no response from any address", hint)
+            return TryLater(f"still {self.activity}: no response from any address", _BOOTSTRAP_HINT)
         what = troubles[0].what.removesuffix(".")
-        hint = f"{troubles[0].fix}; for details, run `coterie network status`"
+        hint = f"{troubles[0].fix}; {_BOOTSTRAP_HINT}; for details, run `coterie network status`"
         return TryLater(f"still {self.activity}: {what[0].lower()}{what[1:]}", hint)
 
     async def log_progress(self, network: Libp2pNetwork) -> None:

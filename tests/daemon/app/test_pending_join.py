@@ -12,6 +12,7 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie.cli.admin import detach
 from coterie.client.calls.client import RequestRejected
 from coterie.node.network.report import ConnectionsReport, DialReport, Reporters, UnreachedReport
+from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import SigningKey
 from daemon.app.test_init_and_join import make_short_token
 
@@ -29,6 +30,19 @@ def test_inviter_is_named_wherever_it_is_among_the_contacts(tmp_path: Path) -> N
         f"No response from the machine …{other[-8:]}",
         "No response from the inviting machine",
     ]
+
+
+def test_restart_reports_a_new_daemon_that_is_not_admitted(monkeypatch: pytest.MonkeyPatch) -> None:
+    old, new = (
+        RequestRejected({"detail": f"still looking {place}", "hint": "add a relay", "uptime_s": uptime_s})
+        for place, uptime_s in (("here", 3600), ("there", detach.ADMISSION_TIMEOUT_S))
+    )
+    client = Mock(status=Mock(side_effect=[old, new]), post=lambda _: {"pid": os.getpid()})
+    monkeypatch.setattr(detach, "get_client", lambda _: client)
+    monkeypatch.setattr(detach, "time", Mock(monotonic=Mock(side_effect=[0.0, 1.0, 1.0, 30.0, 30.0])))
+    with pytest.raises(TryLater, match="has restarted, but is still looking there") as caught:
+        detach.restart_daemon(None)
+    assert caught.value.hint == "add a relay"
 
 
 def test_background_start_prints_the_hint_of_a_waiting_daemon(

@@ -134,7 +134,7 @@ def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> 
     if services.disk is not None:
         add_disk_routes(routes, services.disk)
     if services.settings is not None:
-        add_settings_routes(routes, daemon, services.settings)
+        add_settings_routes(routes, daemon.stop, services.settings)
     if services.shared_settings is not None:
         add_shared_settings_routes(routes, services.shared_settings)
     routes.extend(services.extensions.routes)

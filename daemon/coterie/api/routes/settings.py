@@ -1,6 +1,7 @@
 """The routes that report and apply changes in the daemon's settings."""
 
 import os
+from collections.abc import Callable
 
 from starlette.background import BackgroundTask
 from starlette.responses import Response
@@ -8,7 +9,6 @@ from starlette.responses import Response
 from coterie.api.bodies import SharedSettingBody
 from coterie.api.responses import Stopping, build_json_response
 from coterie.api.routing import Routes
-from coterie.cluster.interface import Daemon
 from coterie.settings.reloader import SettingsReloader, SettingsStatusView
 from coterie.settings.sharing import SharedSettings, SharedSettingsView
 
@@ -25,14 +25,14 @@ def add_shared_settings_routes(routes: Routes, shared: SharedSettings) -> None:
         return await shared.change(body.name, body.values)
 
 
-def add_settings_routes(routes: Routes, daemon: Daemon, reloader: SettingsReloader) -> None:
+def add_settings_routes(routes: Routes, stop_daemon: Callable[[], None], reloader: SettingsReloader) -> None:
     @routes.get("/v1/settings/status")
     async def settings_status() -> SettingsStatusView:
         """Reload the settings file if it has changed, and list the settings that need a restart."""
         return reloader.get_status()
 
     async def stop() -> None:
-        daemon.stop()
+        stop_daemon()
 
     @routes.post("/v1/restart", status=202)
     async def restart() -> Stopping | Response:

@@ -87,7 +87,10 @@ def restart_daemon(socket: Path | None) -> StatusDocument:
 
 
 def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restarting: bool = False) -> StatusDocument:
-    """Poll the daemon until it reports its status. Raise UserError if it exits, and TryLater after `timeout_s`."""
+    """Poll the daemon until it reports its status. Raise UserError if it exits, and TryLater after `timeout_s`.
+
+    A restart keeps the process ID, so only the uptime tells the new daemon from the old one.
+    """
     started_at, reason, hint = time.monotonic(), "it is still stopping", None
     exit_error = UserError("the daemon has exited", "see its log, or start it in the foreground: coterie up")
     try:
@@ -98,8 +101,13 @@ def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restartin
         while time.monotonic() - started_at < timeout_s:
             try:
                 status = client.status()
+            except RequestRejected as error:
+                reason, hint = error.message, error.hint
+                waited_s = error.problem.get("uptime_s", 0)  # for admission
+                if is_restarting and ADMISSION_TIMEOUT_S <= waited_s < time.monotonic() - started_at:
+                    raise TryLater(f"the daemon has restarted, but is {reason}", hint) from None
             except UserError as error:
-                reason, hint = error.message, error.hint if isinstance(error, RequestRejected) else None
+                reason, hint = error.message, None
             else:
                 if not is_restarting or status["uptime_s"] < time.monotonic() - started_at:
                     return status
