@@ -101,6 +101,7 @@ def test_a_team_deploys_while_laptops_sleep_and_any_server_is_down(
         office.start().wait_until_ready()
         run_command(office, "peer", "role", "office", "server")
         run_command(office, "voters", "set", "office")
+        run_command(office, "recovery", "new")
         request = {"location": f"{gitea.url}/{REPOSITORY}", "token": gitea.tokens[ADMIN], "shared": True}
         office.client.post("/v1/repositories/add", request, timeout_s=WAIT_S_MAX)
         run_command(

@@ -60,18 +60,22 @@ def check_single_machines(
         if own:
             name = own[0] if len(own) == 1 else "NAME"
             fixes.append(f"run `coterie config set --shared {name} VALUE`, and `coterie config unset {name}` here")
-        if duties and len(servers) < 2:
+        is_needed_voter = machine in voters and not is_quorum(voters, set(voters) - {machine})
+        if duties and len(servers) < 2 and not is_needed_voter:  # the fix for a voter adds servers too
             fixes.insert(0, _ADD_SERVER)
         if set(signers) == {machine}:
             duties.append("OpenID Connect tokens")
             fixes.append("run `coterie oidc enable` on another admin's machine, and publish its keys")
-        if machine in voters and not is_quorum(voters, set(voters) - {machine}):
+        if is_needed_voter:
             duties.append("deployments, because the voters have no quorum without it")
             fixes.append(
                 f"run `{shlex.join(('coterie', 'voters', 'set', *sorted(map(members.get_name, servers))))}`"
                 if len(servers) > 2
                 else "use three servers, which then become the voters: `coterie invite --server`"
             )
+        if members.find_with_role("admin") == [machine] and not members.has_recovery_key():
+            duties.append("admin access, because there is no other admin and no recovery key")
+            fixes.append(f"run `coterie recovery new` on {members.get_name(machine)}, and store the key elsewhere")
         if duties:
             message = f"these depend on {members.get_name(machine)} alone: {'; '.join(duties)}"
             yield CheckView("single machine", "warn", message, "; ".join(fixes))

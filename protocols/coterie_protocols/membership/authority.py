@@ -150,8 +150,18 @@ class Authority:
 
         A recovery key stays valid if its issuer leaves. That of the genesis outranks everyone who could revoke it.
         """
-        issuer = self.get_key_owner(certificate.issuer)
-        declarations = [header for header, op in self._recovery_keys if op.invite == certificate.invite]
+        return self._is_unrevoked(self.get_key_owner(certificate.issuer), certificate.invite)
+
+    def has_recovery_key(self) -> bool:
+        """Return whether a recovery key exists that is neither used nor revoked."""
+        used = {member.invite for member in map(self.find_current_or_former, self.all_peers) if member}
+        return any(
+            op.invite not in used and self.had_role(header, "admin") and self._is_unrevoked(header.author, op.invite)
+            for header, op in self._recovery_keys
+        )
+
+    def _is_unrevoked(self, issuer: PeerId, invite: PeerId) -> bool:
+        declarations = [header for header, op in self._recovery_keys if op.invite == invite]
         if any(header.coterie is None and header.author == issuer for header in declarations):
             return True
         former = self.former.get(issuer)

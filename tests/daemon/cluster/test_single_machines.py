@@ -9,19 +9,19 @@ from coterie.cluster import single_machines
 class Members(dict):
     """Machines that are named by their ID. All are servers."""
 
-    older = ()
+    older = admins = ()
     get_name = staticmethod(str)
 
-    def find_with_role(self, _):
-        return list(self)
+    def find_with_role(self, role):
+        return list(self if role == "server" else self.admins)
 
     def find_older_than(self, _):
         return list(self.older)
 
 
-def check(names, voters, older=(), signers=()):
+def check(names, voters, older=(), signers=(), admins=(), has_key=False):
     members = Members.fromkeys(names)
-    members.older = older
+    members.older, members.admins, members.has_recovery_key = older, admins, lambda: has_key
     repository = Mock(id="1")
     repository.name = "acme/app"
     replica = SimpleNamespace(members=members, me="a")
@@ -40,6 +40,14 @@ def test_a_server_with_an_older_release_is_no_substitute():
     older, single = check("ab", "ab", older="b")
     assert older.startswith("b cannot act as a server")
     assert single.startswith("these depend on a alone: polling of acme/app")
+
+
+def test_the_only_admin_is_named_unless_there_is_a_recovery_key():
+    assert check("abc", "abc", admins="ab") == check("abc", "abc", admins="a", has_key=True) == []
+    assert check("a", "a", admins="a") == []
+    [warning] = check("abc", "a", admins="a")
+    assert warning.startswith("these depend on a alone: deployments")
+    assert warning.endswith("admin access, because there is no other admin and no recovery key")
 
 
 def test_the_only_signer_is_named():

@@ -102,6 +102,10 @@ class MemberQueries(Mapping[PeerId, Member]):
         """Return the members that become servers when an admin is next online."""
         return self._state.authority.find_invited_servers()
 
+    def has_recovery_key(self) -> bool:
+        """Return whether a recovery key could still admit a new admin."""
+        return self._state.authority.has_recovery_key()
+
     def get_name(self, peer: PeerId) -> str:
         """Return the latest known name of a current or former member."""
         return self._scheduler.get_name(peer)

@@ -172,6 +172,7 @@ async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path, mo
         [single] = check()
         assert all(text in single.value for text in ("acme/app", "acme/site", "notify"))
         assert all(text in single.fix for text in ("invite --server", "add URL --shared", "set --shared notify"))
+        assert single.fix.count("invite --server") == 1
         for name in ("app", "site"):
             await team.share(admin, name)
         await settings.change("notify", ["https://alerts.example.org/hook"])
@@ -181,6 +182,9 @@ async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path, mo
         assert single.fix == "add a server with `coterie invite --server`"
         await admin.peer.set_roles(key(LAPTOP).peer_id, frozenset({"server", "submit", "vouch", "work"}))
         assert check() == [voter]
+        assert (voter.level, "coterie recovery new" in voter.fix) == ("warn", True)
+        await admin.peer.create_recovery_key(key(9).peer_id)
+        assert "admin access" not in check()[0].value
 
 
 async def test_the_webhook_follows_its_secret_without_a_restart(tmp_path: Path) -> None:
