@@ -3,6 +3,7 @@
 import threading
 
 from coterie.cluster.members.views import (
+    CredentialView,
     DrainView,
     HeirView,
     HeldTaskView,
@@ -88,7 +89,7 @@ class FakeMembership:
 
     async def leave(self, reason: str) -> LeavingView:
         self.calls.append(("leave", reason))
-        return LeavingView("home", "/var/lib/coterie")
+        return LeavingView("home", "/var/lib/coterie", credentials=(CredentialView("the token", "coterie add"),))
 
     async def shut_down(self) -> None:
         self.has_left.set()

@@ -75,6 +75,7 @@ def test_sets_roles_and_a_successor(cli: Cli, membership: FakeMembership) -> Non
 def test_daemon_stops_after_responding_to_leave(cli: Cli, membership: FakeMembership) -> None:
     result = cli("leave", "--reason", "sold", "--yes")
     assert "this machine has left home; its data is still in /var/lib/coterie" in result.err
+    assert result.out == "the token: coterie add\n"
     assert membership.calls == [("leave", "sold")]
     assert membership.has_left.wait(10)
 

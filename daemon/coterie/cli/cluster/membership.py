@@ -106,9 +106,11 @@ def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], No
     _warn_former_signer(document.get("was_signer", False))
 
 
-def _print_credentials(document: "RemovalDocument | RolesDocument", show: Callable[[str], None] = print_text) -> None:
+def _print_credentials(
+    document: "RemovalDocument | RolesDocument | LeavingDocument", show: Callable[[str], None] = print_text
+) -> None:
     if credentials := document.get("credentials"):
-        print_message("it knows these shared credentials; replace each one, and then revoke the old one:")
+        print_message("it knows these shared credentials; replace each on an admin's machine, and revoke the old one:")
         for credential in credentials:
             show(f"{credential['name']}: {credential['fix']}")
 
@@ -179,6 +181,7 @@ def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
     """Remove this machine from the coterie.
 
     Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
+    On a server, prints the shared credentials to rotate.
     """
     client = get_client(socket)
     confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
@@ -187,6 +190,7 @@ def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
         print_json(document)
         return
     print_message(f"this machine has left {document['coterie_name']}; its data is still in {document['data_dir']}")
+    _print_credentials(document)
     _warn_former_signer(document.get("was_signer", False))
     print_message("next: coterie down; then, to join another coterie: coterie join TOKEN")
 

@@ -227,8 +227,9 @@ class MembershipService:
     async def leave(self, reason: str) -> LeavingView:
         """Remove this machine from the coterie. The caller must then call `shut_down`. May raise UserError."""
         was_signer = self._replica.me in list_signers(self._replica)
+        credentials = self._list_credentials(self._replica.me, includes_former=True)
         await self.peer.remove(self._replica.me, None, reason)
-        return LeavingView(self._replica.coterie.name, str(self.data_dir), was_signer)
+        return LeavingView(self._replica.coterie.name, str(self.data_dir), was_signer, credentials)
 
     async def shut_down(self) -> None:
         """Stop participating in the coterie. Call this after the response to `leave` has been sent."""

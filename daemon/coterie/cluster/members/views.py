@@ -223,4 +223,6 @@ class LeavingView:
     data_dir: str
     was_signer: bool = False
     """Whether this change has withdrawn its keys for OpenID Connect tokens."""
+    credentials: tuple[CredentialView, ...] = ()
+    """The shared forge credentials and settings that it could read, which should be rotated."""
     schema: Literal["coterie.leaving/1"] = "coterie.leaving/1"
