@@ -349,6 +349,9 @@ Commands, dashboard and test reports:
   coterie.cluster.overview.insights.flaky_tests:RUNS_COMPARED_MAX:
     Newest trusted runs that are compared to find flaky tests
   coterie.cluster.overview.breakages:COMMITS_SHOWN: Commits that are listed as the cause of a broken branch
+  coterie.cluster.overview.insights.deployments:WAITING_SHOWN: Waiting deployments that are listed for a repository
+  coterie.cluster.overview.insights.deployments:UNFINISHED_INSPECTED_MAX:
+    Newest unfinished runs of a repository that are searched for waiting deployments
   coterie.cluster.overview.insights.timings:SAMPLES_MAX: Runs from which timings are computed
 
 Task queue and Python workflows:

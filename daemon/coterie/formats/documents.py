@@ -1023,9 +1023,20 @@ class EnvironmentHistoryDocument(TypedDict):
     history: list[DeploymentDocument]
 
 
+class WaitingDeploymentDocument(TypedDict):
+    run: str
+    job: str
+    job_name: str
+    environments: list[str]
+    reason: str
+    ref: str
+    commit: CommitDocument
+
+
 class DeploymentsDocument(TypedDict):
     repository: str
     environments: list[EnvironmentHistoryDocument]
+    waiting: NotRequired[list[WaitingDeploymentDocument]]
     schema: Literal["coterie.deployments/1"]
 
 
@@ -1146,6 +1157,7 @@ class LeavingDocument(TypedDict):
     coterie_name: str
     data_dir: str
     was_signer: NotRequired[bool]
+    credentials: NotRequired[list[CredentialDocument]]
     schema: Literal["coterie.leaving/1"]
 
 

@@ -222,6 +222,17 @@ async def test_an_approval_lists_the_commits_since_the_last_deployment(
     assert ("".join(item.sha[0] for item in pending.commits), pending.is_complete, pending.is_rollback) == expected
 
 
+async def test_a_waiting_deployment_is_listed_apart_from_the_history(history: History) -> None:
+    deployed, run = history.deploy(1), history.submit(2, tasks=(GATE, spec("test")))
+    history.submit(3, tasks=(spec("test"), replace(DEPLOY, needs=("test",))))
+    history.submit(4, tasks=(GATE,), facts=replace(FACTS, repository="a/other"))
+    history.events.write(1, cancel(history.submit(5, tasks=(GATE,))))
+    view = await history.overview.list_deployments("a/b")
+    assert [item.run for item in view.environments[0].history] == [deployed]
+    assert [(item.run, item.environments) for item in view.waiting] == [(run, ("live",))]
+    assert "to live, 2222222 main: waiting for approval" in list(format_deployments(asdict(view)))[1]
+
+
 async def test_timings_leave_out_the_wait_for_approval(history: History) -> None:
     for run_s in (2, 8):
         run = history.submit(1, tasks=(GATE,))

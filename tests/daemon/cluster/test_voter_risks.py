@@ -14,6 +14,7 @@ from coterie.cluster.health_checks import check_voters
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.views import RunView
+from coterie.features.agents.reports import format_run_line
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import build_reports
 from coterie_protocols.clock.decisions import SetVoters
@@ -108,6 +109,11 @@ async def test_only_a_deployment_whose_condition_holds_waits_for_a_quorum(
 
         row = await OverviewService(cluster.service).get_row(run)
         assert describe_row(asdict(row)).failure == job.reason
+        deployments = await OverviewService(cluster.service).list_deployments(row.repository)
+        assert [(item.run, item.environments, item.reason) for item in deployments.waiting] == [
+            (run, ("prod",), job.reason)
+        ]
+        assert format_run_line(asdict(view)).endswith(f"\n| {view.finality_note}")
         client = Mock(members=lambda: {"members": []}, status=lambda: {"coterie_name": ""}, executions=lambda *_: [])
         top = build_overview(client, [asdict(view)])
         assert job.reason in [queued["reason"] for queued in top["queue"]]

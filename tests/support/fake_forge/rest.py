@@ -229,7 +229,8 @@ def _serialize_check(call: RouteCall, check: dict[str, Any]) -> dict[str, Any]:
     }
     fill = call.forge.description.fill_required
     app = {"app": fill("nullable-integration", check["app"])} if "app" in check else {}
-    return fill("check-run", payload | app)
+    filled = fill("check-run", payload | app)
+    return filled | {"output": filled["output"] | {"title": check.get("output", {}).get("title")}}
 
 
 def add_comment(call: RouteCall, repo: Repo) -> Reply:

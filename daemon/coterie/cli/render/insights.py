@@ -110,7 +110,13 @@ def format_pending_deployments(environments: Sequence[PendingDeploymentDocument]
 
 
 def format_deployments(document: DeploymentsDocument) -> Iterator[str]:
-    """Yield each environment's current deployment and its history."""
+    """Yield the deployments that are waiting, and each environment's current deployment and history."""
+    if waiting := document.get("waiting", []):
+        yield "waiting to deploy:"
+    for item in waiting:
+        job, source = f"{shorten_run_id(item['run'])} {item['job_name']}", f"{item['commit']['sha'][:7]} {item['ref']}"
+        subject = ", ".join(filter(None, (f"{job} to {' and '.join(item['environments'])}", source.strip())))
+        yield f"  {flatten_line(subject)}: {flatten_line(item['reason'])}"
     for environment in document["environments"]:
         current = environment["current"]
         state = f"{_format_commit(current['commit'])}  {current['url']}" if current else "no successful deployment"

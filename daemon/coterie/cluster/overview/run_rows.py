@@ -21,7 +21,7 @@ from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import is_overtaken, is_withdrawal
+from coterie_protocols.results import QUORUM_WAIT, is_overtaken, is_withdrawal
 from coterie_protocols.scheduling.runs.run import Run
 
 CONCURRENT_FETCHES_MAX: Final = 8
@@ -85,6 +85,7 @@ class RunRowBuilder:
     def _build_row(self, entry: IndexEntry, run: RunView) -> RunRow:
         commit = self.get_commit(entry)
         waiting = [] if any(job.status == "running" for job in run.jobs) else find_blocked_jobs(run.jobs)
+        waiting.sort(key=lambda job: not job.reason.startswith(QUORUM_WAIT))
         callers = {job.id.rpartition(CALL_SEPARATOR)[0] for job in run.jobs}
         row = RunRow(
             run=run.run,

@@ -35,7 +35,7 @@ from coterie.cluster.diagnosis.failures import find_errors
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.features.agents.quoting import format_call, quote_lines, quote_name, quote_text
 from coterie.formats.documents import JobStepsDocument, MemberDocument, RunDocument
-from coterie_protocols.results import is_failed_job
+from coterie_protocols.results import QUORUM_WAIT, is_failed_job
 
 JOBS_SHOWN: Final = 20
 FAILURES_SHOWN: Final = 3
@@ -83,16 +83,18 @@ def _quote_section(title: str, untrusted: Iterable[str]) -> list[str]:
 
 
 def format_run_line(run: RunDocument) -> str:
-    """Summarize a run on one line."""
+    """Summarize a run on one line, followed by the quoted reason if a job waits for a quorum."""
     elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
     time = (
         f"{run['submitted_at']} ({format_age(run['submitted_at'])}), {'took' if run['ended_at'] else 'for'} {elapsed}"
     )
-    return (
+    line = (
         f"run {shorten_run_id(run['run'])}: {get_run_conclusion(run)}{format_finality(run)}, "
         f"workflow {quote_name(run['workflow'])}, "
         f"{run['event']}, {time}"
     )
+    note = run.get("finality_note", "")
+    return "\n".join([line, *quote_text(note)]) if note.startswith(QUORUM_WAIT) else line
 
 
 def suggest_next_call(run: RunDocument) -> str:

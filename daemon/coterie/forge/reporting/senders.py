@@ -27,6 +27,7 @@ from coterie.forge.reporting.reports import (
 )
 from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annotations, format_summary, truncate_to_bytes
 from coterie.formats.lines import strip_control_characters
+from coterie_protocols.results import QUORUM_WAIT
 from coterie_protocols.scheduling.tasks.step_records import Annotation
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 
@@ -227,9 +228,10 @@ class CheckRunSender:
 
 def _summarize_check_run(check_run: Mapping[str, Any]) -> tuple[object, ...]:
     """Return the parts of a check run whose change is worth a request."""
-    is_provisional = _get_title(check_run).startswith(PROVISIONAL_LABEL)
+    title = _get_title(check_run)
+    is_provisional, quorum_wait = title.startswith(PROVISIONAL_LABEL), title if title.startswith(QUORUM_WAIT) else ""
     run = str(check_run.get("external_id")).partition("/")[0]  # a job's ID changes when it is expanded or approved
-    return check_run.get("status"), check_run.get("conclusion"), run, is_provisional
+    return check_run.get("status"), check_run.get("conclusion"), run, is_provisional, quorum_wait
 
 
 def _get_title(check_run: Mapping[str, Any]) -> str:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
+from coterie.cluster.overview.insights.views import DeploymentsView, WaitingDeploymentView
+from coterie.cluster.overview.views import BreakageView, CommitView, RepositorySummariesView, RepositorySummary, RunRow
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import AttemptView
 from support.browser import Browser
@@ -109,6 +110,42 @@ def test_a_job_that_waits_again_shows_the_log_of_its_lost_attempt(chromium: Brow
     assert "attempt 2, which does not count" in text
     assert "attempt=2" in download
     assert (options, spinners) == (2, 0)
+
+
+def test_pages_say_that_a_deployment_waits_for_a_quorum(
+    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reason, note = "waiting for a quorum; unreachable voters: <b>beta</b>", "waiting for a quorum: deploy will start"
+    waiting = WaitingDeploymentView(
+        RUN, "deploy", "deploy", ("live",), reason, "main", CommitView("1" * 40, "", "", "")
+    )
+
+    async def list_deployments(_: FakeOverview, repository: str) -> DeploymentsView:
+        return DeploymentsView(repository, (), (waiting,))
+
+    async def summarize(self: FakeOverview, _: object) -> RepositorySummariesView:
+        row = replace(await self.get_row(RUN), why=reason)
+        return RepositorySummariesView((RepositorySummary("a/b", True, (), "", None, (), (), 0, (row,), "", ()),), 1)
+
+    monkeypatch.setattr(FakeOverview, "list_deployments", list_deployments)
+    monkeypatch.setattr(FakeOverview, "summarize_repositories", summarize)
+    daemon, job = FakeDaemon(), make_job_view("deploy", "waiting", reason=reason, is_protected=True)
+    daemon.run_views = {RUN: replace(make_run_view(RUN, "running", (job,)), finality_note=note)}
+    script = """
+        await page.waitForFunction(() => !location.hash);
+        const texts = [];
+        for (const path of argument) {
+            await page.goto(new URL(path, page.url()).href);
+            await page.getByText("unreachable voters: <b>beta</b>").first().waitFor();
+            texts.push(await page.locator("main").innerText());
+        }
+        return texts;
+    """
+    paths = [f"/runs/{RUN}", f"/runs/{RUN}/jobs/deploy", "/", "/deployments?repository=acme/app"]
+    with serve_dashboard(daemon, tmp_path) as address:
+        run, *_, deployments = chromium.visit(address(), script, paths, allowed_errors=("/lines/",))
+    assert note in run
+    assert ("live" in deployments, "has run yet" in deployments) == (True, False)
 
 
 def test_the_health_page_shows_the_outage_of_a_repository(

@@ -133,6 +133,18 @@ def app(github):
     return create_app(github)
 
 
+async def test_a_check_run_says_while_its_deployment_waits_for_a_quorum(github, repo, app, autojump_clock):
+    reasons = ["", *(f"waiting for a quorum; unreachable voters: {names}" for names in ("a, b", "b", "b")), ""]
+    async with open_accounts(github, app) as context:
+        for reason in reasons:
+            await send(
+                context, make_report(replace(JOB, status="waiting", ended_at=None, is_protected=True, reason=reason))
+            )
+            [check] = repo.checks
+            assert check["output"]["title"].startswith(reason or "pending")
+    assert [request.method for request in github.requests].count("PATCH") == 3
+
+
 async def test_an_app_leaves_a_check_run_of_actions_with_the_same_name_alone(github, repo, app, autojump_clock):
     report = make_report(FAILED, LINT)
     theirs = {"id": 1, "name": report.reports[0].context, "head_sha": report.commit.sha, "status": "in_progress"}

@@ -37,9 +37,13 @@ class DeployedJob(NamedTuple):
     """The position of the grant, or 0 if the job is not protected."""
 
 
-def may_have_deployments(run: Run, runs: RunQueries) -> bool:
+def is_trusted(run: Run) -> bool:
     """Untrusted code gets no environment's secrets, but chooses its name and URL, and so could fake a deployment."""
-    if run.submission is None or get_declared_origin(run.submission.op.facts):
+    return run.submission is not None and not get_declared_origin(run.submission.op.facts)
+
+
+def may_have_deployments(run: Run, runs: RunQueries) -> bool:
+    if not is_trusted(run):
         return False
     reports = (report for done in runs.get_results(run) for report in done.op.jobs)
     return any(spec.environment for spec in run.specs.values()) or any(report.environment for report in reports)

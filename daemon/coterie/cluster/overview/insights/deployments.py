@@ -12,9 +12,15 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.breakages import COMMITS_SHOWN, trace_pushes
 from coterie.cluster.overview.commits import CommitInfo
-from coterie.cluster.overview.insights.deployed_jobs import DeployedJob, list_deployed_jobs, may_have_deployments
+from coterie.cluster.overview.insights.deployed_jobs import (
+    DeployedJob,
+    is_trusted,
+    list_deployed_jobs,
+    may_have_deployments,
+)
 from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.insights.views import (
     DeploymentsView,
@@ -22,9 +28,11 @@ from coterie.cluster.overview.insights.views import (
     EnvironmentHistoryView,
     PendingDeploymentsView,
     PendingDeploymentView,
+    WaitingDeploymentView,
 )
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import CommitView
+from coterie.cluster.views import JobView
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.authority.approval import is_fork_request
@@ -32,10 +40,12 @@ from coterie_protocols.scheduling.authority.approval import is_fork_request
 ENVIRONMENTS_SHOWN: Final = 20
 HISTORY_SHOWN: Final = 10
 PUSHES_INSPECTED_MAX: Final = 200
+WAITING_SHOWN: Final = 20
+UNFINISHED_INSPECTED_MAX: Final = 200
 
 
 async def list_deployments(sources: Sources, repository: str) -> DeploymentsView:
-    """Return the current and the recent deployments of each environment."""
+    """Return the current and the recent deployments of each environment, and those that are waiting."""
     found = list((await _find_deployments(sources, repository)).items())[:ENVIRONMENTS_SHOWN]
     views: dict[str, EnvironmentHistoryView] = {}
 
@@ -45,7 +55,29 @@ async def list_deployments(sources: Sources, repository: str) -> DeploymentsView
     async with trio.open_nursery() as nursery:
         for name, deployments in found:
             nursery.start_soon(describe, name, deployments)
-    return DeploymentsView(repository, tuple(views[name] for name, _ in found if views[name].history))
+    environments = tuple(views[name] for name, _ in found if views[name].history)
+    return DeploymentsView(repository, environments, await _list_waiting(sources, repository))
+
+
+async def _list_waiting(sources: Sources, repository: str) -> tuple[WaitingDeploymentView, ...]:
+    unfinished = (entry for entry in sources.iter_repository(repository) if entry.status in ("queued", "running"))
+    entries = [
+        entry
+        for entry in islice(unfinished, UNFINISHED_INSPECTED_MAX)
+        if is_trusted(entry.run) and not is_fork_request(entry.run)
+    ]
+    found: list[tuple[IndexEntry, JobView, tuple[str, ...]]] = []
+    for entry, view in zip(entries, await sources.rows.build_views(entries), strict=True):
+        for job in find_blocked_jobs(view.jobs):
+            spec = entry.run.specs.get(job.id)
+            if job.reason and (names := (spec.environment,) if spec and spec.environment else job.environments):
+                found.append((entry, job, names))
+    del found[WAITING_SHOWN:]
+    await sources.rows.fetch_plans(entry for entry, _, _ in found)
+    return tuple(
+        WaitingDeploymentView(entry.run.id, job.id, job.name, names, job.reason, *_describe_source(sources, entry))
+        for entry, job, names in found
+    )
 
 
 async def list_pending_deployments(sources: Sources, own: IndexEntry) -> PendingDeploymentsView:
@@ -130,16 +162,24 @@ async def _describe_environment(sources: Sources, name: str, newest: Sequence[De
     return EnvironmentHistoryView(name, current, tuple(history[:HISTORY_SHOWN]))
 
 
+def _describe_source(sources: Sources, entry: IndexEntry) -> tuple[str, CommitView]:
+    """Return the ref and the commit of a run."""
+    commit = sources.rows.get_commit(entry)
+    return entry.branch or entry.tag or commit.head_branch, CommitView(
+        commit.head, commit.title, commit.author, commit.url
+    )
+
+
 def _describe(sources: Sources, deployment: DeployedJob, url: str) -> DeploymentView:
     entry, task = deployment.entry, deployment.id
-    commit, jobs = sources.rows.get_commit(entry), sources.rows.build_view(entry.run).jobs
+    (ref, commit), jobs = _describe_source(sources, entry), sources.rows.build_view(entry.run).jobs
     return DeploymentView(
         run=entry.run.id,
         job=deployment.job,
         status=deployment.status,
         ended_at=format_rfc3339(deployment.ended_ms),
-        ref=entry.branch or entry.tag or commit.head_branch,
-        commit=CommitView(commit.head, commit.title, commit.author, commit.url),
+        ref=ref,
+        commit=commit,
         url=url,
         requested_by=sources.rows.name_requester(entry),
         approval=next((job.approval for job in jobs if job.id == task), ""),

@@ -81,11 +81,26 @@ class EnvironmentHistoryView:
 
 
 @dataclass(frozen=True, slots=True)
+class WaitingDeploymentView:
+    """A job with an environment that waits for something other than its `needs`, such as an approval or a quorum."""
+
+    run: str
+    job: str
+    job_name: str
+    environments: tuple[str, ...]
+    reason: str
+    ref: str
+    commit: CommitView
+
+
+@dataclass(frozen=True, slots=True)
 class DeploymentsView:
     """The environments to which a repository's jobs have deployed, the most recently used first."""
 
     repository: str
     environments: tuple[EnvironmentHistoryView, ...]
+    waiting: tuple[WaitingDeploymentView, ...] = ()
+    """The deployments that cannot start yet, newest first."""
     schema: Literal["coterie.deployments/1"] = "coterie.deployments/1"
 
 

@@ -12,8 +12,21 @@ export function Page({ query }) {
   const mayDeploy = useMaySubmit(repository);
   return html`<div class="head"><h1>Deployments</h1><a href=${withQuery("/runs", { repository })}>${repository}</a></div>
     <${ErrorMessage} error=${error} />
+    ${data?.waiting.length ? html`<${Waiting} deployments=${data.waiting} />` : null}
     ${data?.environments.map((item) => html`<${Environment} key=${item.environment} ...${item} mayDeploy=${mayDeploy} />`)}
-    ${data?.environments.length === 0 ? html`<${EmptyState}>No job with an <code>environment</code> has run yet.<//>` : null}`;
+    ${data?.environments.length === 0 && !data.waiting.length ? html`<${EmptyState}>No job with an <code>environment</code> has run yet.<//>` : null}`;
+}
+
+function Waiting({ deployments }) {
+  return html`<article class="repository">
+    <div class="head"><h2>Waiting to deploy</h2></div>
+    <ul class="items">${deployments.map((item) => html`<li class="item" key="${item.run} ${item.job}">
+      <span><${Status} status="waiting" text=${item.environments.join(", ")} />${" "}
+        <${Commit} sha=${item.commit.sha} url=${item.commit.url} /> <a href=${buildJobPath(item.run)}><b>${item.commit.title || item.job_name}</b></a></span>
+      <p class="inset quiet-text">${[item.job_name, item.ref].filter(Boolean).join(" · ")}</p>
+      <p class="inset">${item.reason}</p>
+    </li>`)}</ul>
+  </article>`;
 }
 
 function Environment({ environment, current, history, mayDeploy }) {

@@ -78,6 +78,7 @@ function Run({ row, name, detail, children }) {
         <a href=${buildJobPath(row.run)}><b>${name}</b></a> <span class="quiet-text">${detail}</span><${Provisional} when=${row.is_provisional} /></span>
       <${RelativeTime} at=${row.submitted_at} />
     </div>
+    ${row.why?.startsWith("waiting for a quorum") ? html`<p class="inset quiet-text">${row.why}</p>` : null}
     ${children}
   </li>`;
 }
