@@ -1,5 +1,8 @@
 """Tests a daemon in a container that denies namespaces and Landlock, as many containers do."""
 
+import os
+import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -59,3 +62,16 @@ def test_a_forks_job_waits_until_the_owner_lifts_the_strict_sandbox(tmp_path: Pa
         daemon.settings = {**daemon.settings, "untrusted_isolation": "standard"}
         daemon.start().wait_until_ready()
         assert daemon.wait_until_finished(run)["status"] == "success"
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_a_local_run_warns_and_gives_the_fix(tmp_path: Path, options: tuple[str, ...]) -> None:
+    (project := tmp_path / "project").mkdir()
+    (project / "ci.yml").write_text(FLOW)
+    state = {"XDG_STATE_HOME": "state", "COTERIE_DATA_DIR": "data", "COTERIE_SOCKET": "socket"}
+    env = {**os.environ, **{name: str(tmp_path / path) for name, path in state.items()}, "COTERIE_ISOLATION": "auto"}
+    command = [*WITHOUT_SANDBOX, sys.executable, "-m", "coterie", "run", "ci.yml", *options]
+    result = subprocess.run(command, cwd=project, env=env, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    assert re.search(r"warning: jobs are not isolated.*\nfix: \S", result.stderr)
+    assert "restart the daemon" not in result.stderr.partition("\nfix: ")[2].splitlines()[0]

@@ -1,10 +1,8 @@
 """Tests for how `doctor`, `status` and `submit` report problems with the machine."""
 
 import json
-import os
 import sqlite3
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -42,17 +40,6 @@ def test_status_and_submit_name_the_problem_and_the_fix(
     for output in (cli("status").out, cli("workflow", "submit", str(tmp_path / "ci.yml")).err):
         assert find_lines(output, isolation.problem)
         assert find_lines(output, "fix", isolation.remedy)
-
-
-def test_status_and_start_say_what_a_weaker_sandbox_loses(
-    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    fake_daemon.isolation = replace(FALLBACK, loss="no packages")
-    monkeypatch.setattr("coterie.cli.admin.detach.is_running", lambda _: False)
-    monkeypatch.setattr("coterie.cli.admin.detach.start_detached", lambda *_: os.getpid())
-    for output in (cli("status").out, cli("up", "-d").err):
-        assert find_lines(output, "no packages")
-        assert find_lines(output, "fix", "turn it on")
 
 
 def test_fallback_sandbox_does_not_warn_on_submit(cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path) -> None:

@@ -37,15 +37,24 @@ def start_in_background(config: Path | None, overrides: Mapping[str, object], lo
     pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
     print_message(f"started the daemon as process {pid}; its log is {log_file}")
     try:
-        warn_about_isolation(_wait_for_status(client, pid, ADMISSION_TIMEOUT_S))
-    except TryLater as error:  # the daemon keeps trying to reach a member
-        print_message(f"warning: {error.message}\nhint: {error.hint}")
+        report_start(client, pid)
     except UserError:  # it has exited, for example because its invitation was rejected
         raise read_start_failure(log_file, start_offset) from None
     print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
 
 
-def warn_about_isolation(status: StatusDocument) -> None:
+def report_start(client: Client, pid: int) -> None:
+    """Warn if a daemon that has just started is not admitted, or has a weaker sandbox. Raise UserError if it exits.
+
+    A daemon probes the sandbox only after its admission, so this waits for that.
+    """
+    try:
+        _warn_about_isolation(_wait_for_status(client, pid, ADMISSION_TIMEOUT_S))
+    except TryLater as error:  # the daemon keeps trying to reach a member
+        print_message(f"warning: {error.message}\nhint: {error.hint}")
+
+
+def _warn_about_isolation(status: StatusDocument) -> None:
     """Say what jobs lose if a daemon that has just started has less than the best sandbox."""
     if (isolation := status.get("isolation")) and (warning := isolation["problem"] or isolation.get("loss")):
         print_message(f"warning: {warning}\nfix: {isolation['remedy']}")
@@ -71,7 +80,7 @@ def is_running(client: Client) -> bool:
 
 
 def restart_daemon(socket: Path | None) -> StatusDocument:
-    """Restart the daemon and return its new status."""
+    """Restart the daemon, warn if it has a weaker sandbox, and return its new status."""
     client = get_client(socket)
     client.on_warning = lambda _: None  # the warning would ask for this restart
     try:
@@ -83,7 +92,9 @@ def restart_daemon(socket: Path | None) -> StatusDocument:
             "the running daemon is from an earlier release, which cannot restart itself",
             "run `coterie down`, then `coterie up -d`; for a service, run `systemctl restart coterie`",
         ) from None
-    return _wait_for_status(client, stopping["pid"], RESTART_TIMEOUT_S, is_restarting=True)
+    status = _wait_for_status(client, stopping["pid"], RESTART_TIMEOUT_S, is_restarting=True)
+    _warn_about_isolation(status)
+    return status
 
 
 def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restarting: bool = False) -> StatusDocument:

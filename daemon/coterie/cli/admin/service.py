@@ -4,7 +4,6 @@ import os
 import shlex
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -67,7 +66,7 @@ def install(
     )
     steps = list_next_steps(paths, membership)
     if membership is not None:
-        _warn_about_isolation(paths)
+        _report_start(paths)
     if as_json:
         print_json({"schema": "coterie.service-change/1", "done": actions, "next": [command for command, _ in steps]})
         return
@@ -141,14 +140,21 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
     context.exit(0 if report["state"] == "active" else EXIT_NOT_RUNNING)
 
 
-def _warn_about_isolation(paths: "ServicePaths") -> None:
-    from coterie.cli.admin.detach import warn_about_isolation
-    from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
+def _report_start(paths: "ServicePaths") -> None:
+    from coterie.app.install.systemd import Systemd
+    from coterie.cli.admin.detach import report_start
+    from coterie.client.calls.client import Client
     from coterie.settings.settings import load_settings
 
-    # Without systemd, or before its admission, the daemon has no status. It warns in its log when it starts.
-    with suppress(DaemonNotRunning, RequestRejected):
-        warn_about_isolation(Client(load_settings(paths.settings).socket).status())
+    systemd = Systemd(user=paths.account is None)
+    if not systemd.is_running():
+        return
+    client = Client(load_settings(paths.settings).socket)
+    try:
+        if pid := int(systemd.get_properties("MainPID")["MainPID"] or 0):
+            report_start(client, pid)
+    except UserError as error:  # for example, its invitation was rejected; the service is installed all the same
+        print_message(f"warning: {error.message}\nhint: see why: {systemd.format_command('status coterie')}")
 
 
 def _get_service_paths(user: bool) -> "ServicePaths":

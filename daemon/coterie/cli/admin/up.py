@@ -106,14 +106,13 @@ def restart(socket: Path | None, as_json: bool) -> None:
     The daemon keeps its options, and stays in the foreground, in the background or under systemd. Running tasks are
     treated as by `coterie down`. If the settings file is invalid, the daemon is not stopped.
     """
-    from coterie.cli.admin.detach import restart_daemon, warn_about_isolation
+    from coterie.cli.admin.detach import restart_daemon
 
     status = restart_daemon(socket)
     if as_json:
         print_json(status)
     else:
         print_message("restarted")
-        warn_about_isolation(status)
 
 
 @click.command("down", epilog="Example:  coterie down")
