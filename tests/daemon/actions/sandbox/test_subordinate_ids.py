@@ -1,6 +1,7 @@
 """Tests that a job of an unprivileged user with subordinate IDs can act as root and as system users."""
 
 import os
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,6 +15,7 @@ from coterie.actions.sandbox.processes import users
 from coterie.actions.sandbox.processes.namespaces import enter_sandbox
 from coterie.actions.sandbox.processes.system_calls import LIBC
 from coterie.actions.sandbox.processes.users import read_subordinate_ids, reclaim_ownership
+from support import without_sandbox
 
 NOBODY, SYSTEM_PYTHON = 65534, "/usr/bin/python3"
 FIRST, COUNT = 1_000_000, 65_536
@@ -122,3 +124,13 @@ def test_subordinate_ids_of_an_unprivileged_user_need_a_large_range(
     assert read_subordinate_ids() == ()
     ids.write_text(f"nobody:{FIRST}:{COUNT}\nother:1:70000\n")
     assert read_subordinate_ids() == (FIRST, FIRST, COUNT)
+
+
+def test_ids_are_not_mapped_if_the_namespace_is_denied(tmp_path: Path) -> None:
+    (tmp_path / "newuidmap").write_text("#!/bin/sh\necho newuidmap has run; exit 1\n")
+    (tmp_path / "newuidmap").chmod(0o755)
+    script = f"from {users.__name__} import enter_namespaces; enter_namespaces(0, ({FIRST}, {FIRST}, {COUNT}))"
+    command = [sys.executable, without_sandbox.__file__, sys.executable, "-c", script]
+    result = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
+    assert "PermissionError" in result.stderr
+    assert result.stdout == ""

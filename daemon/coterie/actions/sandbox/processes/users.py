@@ -46,15 +46,20 @@ def enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
     wait_reader, wait_writer = os.pipe()
     if (helper := os.fork()) == 0:  # only a process outside the namespace can map subordinate IDs
         os.close(wait_writer)
-        os.read(wait_reader, 1)
+        if not os.read(wait_reader, 1):
+            os._exit(1)  # there is no namespace, and newuidmap would complain on the user's terminal
         users = "newuidmap", _build_id_map(user, user, first_user, count, first_user + user - 1)
         groups = "newgidmap", _build_id_map(group, group, first_group, count, first_group + group - 1)
         commands = [(program, str(os.getppid()), *" ".join(ranges).split()) for program, ranges in (users, groups)]
         os._exit(any(os.spawnvp(os.P_WAIT, command[0], command) for command in commands))
     os.close(wait_reader)
-    unshare(flags | CLONE_NEWUSER)
-    os.close(wait_writer)
-    if os.waitpid(helper, 0)[1]:
+    try:
+        unshare(flags | CLONE_NEWUSER)
+        os.write(wait_writer, b".")
+    finally:
+        os.close(wait_writer)
+        status = os.waitpid(helper, 0)[1]
+    if status:
         raise OSError(errno.EPERM, "cannot map this user's subordinate IDs", "newuidmap")
 
 
