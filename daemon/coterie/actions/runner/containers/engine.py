@@ -32,6 +32,7 @@ from coterie.actions.sandbox.isolation.job_processes import (
     LimitExceeded,
     SupervisorLost,
 )
+from coterie.system.packages import format_package_command
 
 EngineChoice = Literal["auto", "podman", "docker", "none"]
 """The values of the `container_engine` setting."""
@@ -53,7 +54,9 @@ class QueryTimeout(EngineFailed):
 class NoEngine(Exception):
     """No usable container engine was found. The message gives the reason."""
 
-    hint = "install or repair podman or docker, and set `container_engine` to auto"
+    hint = (
+        f"install or repair podman (`{format_package_command('podman')}`) or docker, and set `container_engine` to auto"
+    )
 
 
 class SlowEngine(NoEngine):
@@ -180,8 +183,8 @@ _PORT_IN_USE_HINT: Final = (
 )
 _HINTS: Final = (
     (r"address already in use|port is already allocated", _PORT_IN_USE_HINT),
-    (r"netavark: No such file", "podman needs iptables for its networks: apt install iptables"),
-    (r'unable to execute "nft"', "podman needs nft for its networks: apt install nftables"),
+    (r"netavark: No such file", f"podman needs iptables for its networks: {format_package_command('iptables')}"),
+    (r'unable to execute "nft"', f"podman needs nft for its networks: {format_package_command('nftables')}"),
 )
 
 

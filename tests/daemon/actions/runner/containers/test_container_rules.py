@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.runner.containers.engine import Engine, append_hints, find_error_line
+from coterie.actions.runner.containers.engine import Engine, NoEngine, append_hints, find_error_line
 from coterie.actions.runner.containers.rules import ContainerRules
 from coterie.actions.runner.containers.services import remove_fixed_ports
 from coterie.actions.runner.containers.spec import ContainerSpec
@@ -17,6 +17,7 @@ from coterie.actions.sandbox.gpu_pool import GpuAccess
 from coterie.actions.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.gpus import GpuDevice
+from coterie.system.packages import format_package_command
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.resources import Gpu
 
@@ -167,3 +168,7 @@ def test_a_volume_is_not_created_through_a_link_that_appears_after_the_check(
     with pytest.raises(JobStepFailed, match="cannot create"):
         rules.resolve_volume(f"{root}/swapped/new:/data")
     assert not list(outside.iterdir())
+
+
+def test_the_hint_for_a_missing_engine_has_the_command_that_installs_one() -> None:
+    assert f"`{format_package_command('podman')}`" in NoEngine.hint
