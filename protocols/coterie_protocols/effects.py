@@ -176,6 +176,16 @@ class StartTask:
 
 
 @dataclass(frozen=True, slots=True)
+class EvaluateCondition:
+    """Evaluate the `if` of an unclaimed task, and run none of its steps. A `ConditionEvaluated` stimulus must follow.
+
+    `task` has the attempt 0, and the event of the submission in place of a claim.
+    """
+
+    task: StartTask
+
+
+@dataclass(frozen=True, slots=True)
 class StartWorkflow:
     """Submit a run of a registered workflow, or reply with `TriggerFilteredOut` if its filters exclude the trigger.
 
@@ -373,6 +383,7 @@ Effect = (
     | SavePromises
     | UseAliases
     | StartTask
+    | EvaluateCondition
     | StartWorkflow
     | StopTask
     | FetchBlobs

@@ -21,6 +21,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.clock.transitions import Transition
+from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy
@@ -293,6 +294,16 @@ class TaskEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class ConditionEvaluated:
+    """The response to `EvaluateCondition`. `skip` is the task's result if its `if` is false."""
+
+    task: StartTask
+    skip: TaskResult | None
+    is_inconclusive: bool = False
+    """Whether this machine could not evaluate the condition, but may be able to later."""
+
+
+@dataclass(frozen=True, slots=True)
 class WorkerWaiting:
     """A worker is waiting for a task with some of these tags. `worker` is a number that is never reused.
 
@@ -375,6 +386,7 @@ Stimulus = (
     | MachineMeasured
     | TransferEstimated
     | TaskEnded
+    | ConditionEvaluated
     | WorkerWaiting
     | WorkerLeft
     | DiskQuotaChanged

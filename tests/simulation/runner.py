@@ -18,6 +18,7 @@ from simulation.network import Medium
 from simulation.workloads import expand_task
 
 KILL_S_MAX: Final = 0.5
+EVALUATION_S_MAX: Final = 0.2
 
 
 @dataclass(slots=True)
@@ -77,6 +78,8 @@ class Work:
     fail_share: float = 0.0
     give_back_share: float = 0.0
     grace_s: float = 0.0
+    condition: Callable[[str, StartTask], bool] = lambda machine, task: True
+    """Whether the `if` of a protected task holds on a machine."""
 
 
 class FakeRunner:
@@ -95,6 +98,8 @@ class FakeRunner:
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
         """Sleep for the task's duration. Cancellation takes the grace period and up to KILL_S_MAX."""
+        if task.fencing_token is not None and not self._work.condition(self._machine, task):
+            return TaskResult("skipped", reason="its condition is false")
         rng = Random(f"{self._seed}/{task.run}/{task.task}/{task.attempt}")
         attempt = Attempt(self._machine, task.run, task.task, task.attempt, task.claim, self._now())
         self._journal.start(attempt)
@@ -113,6 +118,11 @@ class FakeRunner:
         finally:
             del self._kill_switches[task.claim]
             self._journal.end(attempt, self._now())
+
+    async def find_skip_reason(self, task: StartTask) -> str | None:
+        """Take up to EVALUATION_S_MAX to evaluate `Work.condition`."""
+        await trio.sleep(Random(f"{self._seed}/{self._machine}/{task.run}").uniform(0, EVALUATION_S_MAX))
+        return None if self._work.condition(self._machine, task) else "its condition is false"
 
     def interrupt(self, claim: Cid, reason: str) -> bool:
         """Return False, because fake tasks have no cleanup and are simply killed."""

@@ -123,6 +123,8 @@ Scheduling and failover:
     Wait of an ordinary job for the voters to confirm its run, if no quorum is reachable
   coterie_protocols.scheduling.finality.confirmations:EXTENSIONS_MAX:
     Further waits of that length, if a quorum is reachable but does not decide
+  coterie_protocols.scheduling.claims.conditions:EVALUATION_RETRY_S:
+    Time after which a machine that could not evaluate the `if` of a protected job tries again
   coterie_protocols.replica.finality.voter_selection:AUTOMATIC_SERVERS_MIN:
     Servers that become the voters unless an admin has named others
   coterie.app.absences:OFTEN_ABSENT_S: Time asleep or off within about a week, from which a machine is often absent

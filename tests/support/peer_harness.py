@@ -153,6 +153,10 @@ class FakeRunner:
             raise
         return self.results[task.task]
 
+    async def find_skip_reason(self, task: StartTask) -> str | None:
+        """Return None, because fake tasks have no condition."""
+        return None
+
     def interrupt(self, claim: Cid, reason: str) -> bool:
         """Return `cleans_up`. An interrupt does not finish the task."""
         return self.cleans_up

@@ -90,6 +90,7 @@ from coterie_protocols.scheduling.triggers.workflow_starter import TRIGGER_AGE_M
 from coterie_protocols.stimuli import (
     AddressesChanged,
     ApprovalDecided,
+    ConditionEvaluated,
     DeadlineReached,
     DiskQuotaChanged,
     DrainRequested,
@@ -404,6 +405,9 @@ class Replica:
                 reaction.effects.append(ViewChanged(None))
             case TransferEstimated():
                 self.scheduler.open_tasks.record_estimate(stimulus, now.monotonic)
+            case ConditionEvaluated():
+                self.scheduler.conditions.record(stimulus, now.monotonic)
+                reaction.touched.add((stimulus.task.run, stimulus.task.task))
             case MachineMeasured():
                 self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():

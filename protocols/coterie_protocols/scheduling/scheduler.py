@@ -21,6 +21,7 @@ from coterie_protocols.scheduling.authority.approval import must_evaluate_condit
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.claim_acks import ClaimAcknowledger
 from coterie_protocols.scheduling.claims.claimer import Claimer
+from coterie_protocols.scheduling.claims.conditions import Conditions
 from coterie_protocols.scheduling.claims.held_claims import HeldClaims
 from coterie_protocols.scheduling.claims.leases import Leases
 from coterie_protocols.scheduling.claims.open_tasks import OpenTasks, TaskKey
@@ -47,6 +48,7 @@ class Scheduler:
     can_confirm: Callable[[PeerId], bool]
     name: str = ""
     candidates: Candidates = field(init=False)
+    conditions: Conditions = field(init=False)
     group_watcher: GroupWatcher = field(init=False)
     held: HeldClaims = field(init=False)
     leases: Leases = field(init=False)
@@ -71,7 +73,8 @@ class Scheduler:
         self.member_limits = MemberLimits(self.me, self.settings.member_queued, self.settings.member_running)
         self.open_tasks = OpenTasks(self.member_limits)
         results = PredeterminedResults(self.state, self.get_name)
-        self.held = HeldClaims(self.candidates, results, self.router)
+        self.conditions = Conditions(self.candidates)
+        self.held = HeldClaims(self.candidates, results, self.conditions, self.router)
         workers = WorkerTaskQueues(self.member_limits, self.candidates.workers)
         self.claimer = Claimer(
             self.candidates, self.held, self.leases, results, self.member_limits, self.open_tasks, workers
@@ -90,7 +93,7 @@ class Scheduler:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
         gated = [(id, None) for id in self.confirmations.advance(now)]
-        affected = self._find_affected_tasks([*touched, *gated], effects)
+        affected = self._find_affected_tasks([*touched, *gated, *self.conditions.pop_retries(now)], effects)
         if not affected:
             return [], effects
         for run in {run.id: run for run, _ in affected.values()}.values():
@@ -139,12 +142,14 @@ class Scheduler:
         yield from (open_task.key for open_task in (*self.open_tasks, *self.claimer.workers))
         yield from self.leases
         yield from self.claimer.local_attempts
+        yield from self.conditions.evaluations
         yield from (held.key for held in self.held.values())
 
     def _drop_tasks(self, keys: AbstractSet[TaskKey], reason: str, effects: list[Effect]) -> None:
         for key in keys:
             self._close(key)
             self.claimer.local_attempts.pop(key, None)
+            self.conditions.evaluations.pop(key, None)
         for cid, held in self.held.items():
             if held.key in keys:
                 self.held.withdraw(cid, "lost", reason, effects)
@@ -161,8 +166,11 @@ class Scheduler:
         claim = view.state.claim if view.state.phase == "claimed" else None
         wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
         if not wait_reason and view.status is None and (view.ready or claim is not None):
-            wait_reason = WAIT_REASON if self.confirmations.holds(run, task) else self.quorum.get_wait_reason(run, task)
-        if view.status is not None:
+            wait_reason = self._get_wait_for_voters(run, task)
+        if view.ready and self.conditions.evaluate(run, task, now, effects):
+            self._close(key)
+        elif view.status is not None:
+            self.conditions.evaluations.pop(key, None)
             self.claimer.drop_task(key, run)
             self._handle_finished(key, run, claim, now, ops)
         elif claim is not None:
@@ -180,6 +188,13 @@ class Scheduler:
                 ops.append(own_claim)
         else:
             self._close(key)
+
+    def _get_wait_for_voters(self, run: Run, task: str) -> str:
+        """Return why the voters hold back a task, or "". One that will be skipped waits as an ordinary task does."""
+        is_skipped = self.conditions.get_skip(run, task) is not None
+        if self.confirmations.holds(run, "" if is_skipped else task):
+            return WAIT_REASON
+        return self.quorum.get_wait_reason(run, task, is_skipped=is_skipped)
 
     def _build_kill_reports(self, run: Run, view: TaskView) -> list[Op]:
         """Report that the previous daemon was killed while running the task, even if another peer has taken it over."""
@@ -297,7 +312,8 @@ class Scheduler:
     def deadline(self) -> float:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
         expiries = [lease.expires_at for lease in self.leases.get_active()]
-        return min(*self.held.get_deadlines(), *expiries, self.claimer.get_next_due(), self.confirmations.deadline())
+        timers = self.claimer.get_next_due(), self.confirmations.deadline(), self.conditions.deadline()
+        return min(*self.held.get_deadlines(), *expiries, *timers)
 
     # -- heartbeats and task completion ---------------------------------------------------------------------------
 

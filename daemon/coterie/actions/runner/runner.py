@@ -123,6 +123,16 @@ class LocalRunner:
             result = replace(result, steps=self._store_records(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
+    async def find_skip_reason(self, task: StartTask) -> str | None:
+        """Evaluate only a job's `if`, and return why the job is skipped. `run` reports any errors in the workflow."""
+        try:
+            workflow = await self._load_workflow(task, self._plans.read(task.plan))
+        except BadMessage:
+            return None
+        task = complete_task(task, workflow.submission, self._blobs)
+        outcome = JobTask(task, workflow, JobEvaluator(self._describe_attempt(task), self._jobs)).decide()
+        return outcome.reason if outcome is not None and outcome.status == "skipped" else None
+
     def _describe_attempt(self, task: StartTask) -> JobAttempt:
         services = self._services
         return JobAttempt.from_task(task, services.name_member(task.submitter), services.name_requesters(task))

@@ -37,7 +37,6 @@ from coterie_protocols.sync.messages import DISK, IMAGES_VERSION, PACKED_TREES_V
 from coterie_protocols.workflow.authority.environment_rules import Rules
 from coterie_protocols.workflow.authority.environments import (
     build_gates,
-    find_protected_jobs,
     mark_protected_tasks,
     restrict_environments,
 )
@@ -323,7 +322,7 @@ def plan_submission(
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
         submission = _pin_images(restrict_environments(submission, authority), replica)
         gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
-    plan, protected = submission.plan, find_protected_jobs(submission, run_values.rules)
+    plan = submission.plan
     inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
     op = Submit(
         workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
@@ -335,7 +334,7 @@ def plan_submission(
         placement=request.placement,
         guarantee=request.care,
         retries=request.retries,
-        tasks=scope_tasks(build_task_specs(plan, request.placement, gates, submission.options, protected), submission),
+        tasks=scope_tasks(build_task_specs(plan, request.placement, gates, submission.options), submission),
         group=scope_group(build_group(plan.concurrency), submission),
         trigger_key=trigger_key,
     )

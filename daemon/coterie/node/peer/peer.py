@@ -38,6 +38,7 @@ from coterie_protocols.effects import (
     Drain,
     DuplicateIdentityChanged,
     Effect,
+    EvaluateCondition,
     FetchBlobs,
     KeepPlan,
     LocalPeerRemoved,
@@ -294,6 +295,8 @@ class Peer:
                 self._network.use_aliases(effect.aliases)
             case StartTask():
                 self._tasks.start(effect, self._runner, self._blob_fetcher, self._nursery)
+            case EvaluateCondition():
+                self._nursery.start_soon(self._tasks.evaluate_condition, effect.task, self._runner, self._blob_fetcher)
             case StopTask():
                 self._tasks.stop(effect, self._runner)
             case StartWorkflow():

@@ -29,7 +29,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import RUN_CANCELLED
-from coterie_protocols.stimuli import TaskEnded, TaskResult
+from coterie_protocols.stimuli import ConditionEvaluated, TaskEnded, TaskResult
 
 RETURN_S_MAX: Final = 30.0
 """How long to wait for disconnected members, one of which may have an artifact that a job needs."""
@@ -53,7 +53,7 @@ class RunningTasks:
     wall_ms: Callable[[], int]
     metrics: Metrics
     changes: ChangeNotifier[RunId | None]
-    deliver: Callable[[TaskEnded], Awaitable[None]]
+    deliver: Callable[[TaskEnded | ConditionEvaluated], Awaitable[None]]
     get_name: Callable[[PeerId], str]
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
@@ -157,6 +157,26 @@ class RunningTasks:
         unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
 
+    async def evaluate_condition(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher) -> None:
+        """Report whether an unclaimed job is skipped. After an error, the job is claimed as usual and reports it."""
+        skip, is_inconclusive = None, False
+        try:
+            await blob_fetcher.require((task.plan,), (task.submitter,), member=task.account)
+            await self.blobs.materialize(task.plan)
+            await _fetch_outputs(task, blob_fetcher)
+            if not self._find_refusal(task) and (reason := await runner.find_skip_reason(task)) is not None:
+                async with self.logs.open(task.run, task.task, task.attempt) as writer:
+                    writer.handle_line(f"Skipped: {reason}")
+                skip = await self._complete(
+                    task, TaskResult("skipped", reason=reason), self.wall_ms(), blob_fetcher.quotas
+                )
+        except* UserError as errors:
+            log.debug("cannot evaluate a condition", run=task.run, task=task.task, reason=str(unwrap_single(errors)))
+            is_inconclusive = True
+        except* Exception:
+            log.exception("internal error in the evaluation of a condition", run=task.run, task=task.task)
+        await self.deliver(ConditionEvaluated(task, skip, is_inconclusive))
+
     def _describe_unexpected(self, errors: BaseException) -> str:
         """Return the failure reason for an unhandled exception. A full disk is the likely cause of any other error."""
         for error in flatten_exceptions(errors):
@@ -218,8 +238,7 @@ class RunningTasks:
                 except TryLater as error:
                     raise TryLater(self._describe_missing_input(task, blob, error), error.hint) from None
                 await self.blobs.materialize(blob)  # this may have to reassemble the file, which can be slow
-        for stored_output in (stored_output for need in task.needs.values() for stored_output in need.kept.values()):
-            await blob_fetcher.require((stored_output.blob,), (stored_output.peer, task.submitter), member=task.account)
+        await _fetch_outputs(task, blob_fetcher)
         if task.worker is not None:
             return await self.workers.run(task)
 
@@ -274,3 +293,9 @@ class RunningTasks:
             quotas.charge_blob(self.blobs, result.steps, task.account)
         started = result.started_ms or started_ms
         return replace(result, log=result.log or cid, started_ms=started, ended_ms=result.ended_ms or self.wall_ms())
+
+
+async def _fetch_outputs(task: StartTask, blob_fetcher: BlobFetcher) -> None:
+    """Fetch the outputs of a task's needs that are too long for the clock."""
+    for stored_output in (stored_output for need in task.needs.values() for stored_output in need.kept.values()):
+        await blob_fetcher.require((stored_output.blob,), (stored_output.peer, task.submitter), member=task.account)

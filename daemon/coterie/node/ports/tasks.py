@@ -78,6 +78,13 @@ class Runner(Protocol):
         """
         ...
 
+    async def find_skip_reason(self, task: StartTask) -> str | None:
+        """Evaluate only a job's `if`, and return why the job is skipped, or None if it is not.
+
+        The plan and the outputs of the needs are present. Raise UserError if this machine cannot run the job.
+        """
+        ...
+
     def interrupt(self, claim: Cid, reason: str) -> bool:
         """Cancel a task gracefully, as GitHub does: always() and cancelled() steps still run, for a limited time.
 

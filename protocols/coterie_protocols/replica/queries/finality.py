@@ -72,6 +72,8 @@ class FinalityQueries:
         is_held = task in run.protected_tasks or self._scheduler.confirmations.holds(run, task)
         if not is_waiting or not is_held or run.get_grant(task, authority) is not None:
             return ""
+        if view.ready and self._scheduler.conditions.may_skip(run, task):
+            return ""
         if missing := self.get_missing_voters(run):
             outlook = ", and starts when the voters return" if task in run.protected_tasks else ""
             return f"{QUORUM_WAIT}{outlook}; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"

@@ -19,7 +19,7 @@ from coterie_protocols.scheduling.authority.requesters import list_all_initiator
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.held_claims import HeldClaims
 from coterie_protocols.scheduling.claims.leases import Leases
-from coterie_protocols.scheduling.claims.open_tasks import OpenTask, OpenTasks, TaskKey
+from coterie_protocols.scheduling.claims.open_tasks import OpenTask, OpenTasks, TaskKey, is_careful
 from coterie_protocols.scheduling.claims.placement import record_placement
 from coterie_protocols.scheduling.claims.resource_budget import ResourceBudget
 from coterie_protocols.scheduling.claims.transfer_delays import MissingInput
@@ -99,7 +99,7 @@ class Claimer:
             combined=run.compute_ranking_hash(key[1], attempt),
             # Any peer can record a predetermined result.
             labels=frozenset() if is_finished else frozenset(label.lower() for label in run.specs[key[1]].labels),
-            careful=run.submission.op.guarantee != "normal" and key[1] not in run.protected_tasks,
+            careful=is_careful(run, key[1]),
             facts=None if is_finished else self.candidates.get_task_facts(run, run.specs[key[1]]),
             tags=None if is_finished else get_worker_tags(run.submission.op),
             preferred=dict(run.submission.op.preferred).get(key[1]) if attempt == 1 else None,

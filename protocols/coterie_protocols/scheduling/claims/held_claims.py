@@ -17,8 +17,9 @@ nearest claimant wins. A `HeldClaim` covers the time from writing the claim unti
 
 An ordinary claim has *settled* when its delay has passed and every nearer candidate that is alive has acknowledged it
 (see `claim_acks`). A protected claim needs neither, because the voters grant the task to one claim. It starts once a
-quorum has given it a lease. A settled claim is dropped without starting if its result is predetermined, if its worker
-has gone, or if a cancelled dependency turns out to be still running.
+quorum has given it a lease. A settled claim is dropped without starting if its result is predetermined, if it is
+protected and its `if` is false (see `conditions`), if its worker has gone, or if a cancelled dependency turns out to be
+still running.
 
 The cause of a stop determines what is recorded. After "lost", the attempt belongs to another claim, so no result is
 recorded. After "released", the attempt is abandoned, unless the task finished before it could be stopped. After
@@ -45,7 +46,8 @@ from coterie_protocols.presence.router import Router
 from coterie_protocols.scheduling.authority.approval import format_decision, get_gate
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.claim_acks import AwaitedAcks
-from coterie_protocols.scheduling.claims.open_tasks import TaskKey
+from coterie_protocols.scheduling.claims.conditions import Conditions
+from coterie_protocols.scheduling.claims.open_tasks import TaskKey, is_careful
 from coterie_protocols.scheduling.claims.workers import is_for_workers, is_singleton_task
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.attempts import describe_attempt
@@ -82,7 +84,10 @@ class HeldClaim:
 class HeldClaims(Mapping[Cid, HeldClaim]):
     """The claims that this peer holds, by event CID. Times are monotonic seconds."""
 
-    def __init__(self, candidates: Candidates, results: PredeterminedResults, router: Router) -> None:
+    def __init__(
+        self, candidates: Candidates, results: PredeterminedResults, conditions: Conditions, router: Router
+    ) -> None:
+        self._conditions = conditions
         self._router = router
         self._candidates = candidates
         self._settings = candidates.settings
@@ -120,13 +125,12 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             acks = AwaitedAcks(claim.cid, set(), now)
             self._held[claim.cid] = HeldClaim(key, claim, now, float("-inf"), acks, worker=worker, is_protected=True)
             return
-        is_careful = run.submission is not None and run.submission.op.guarantee != "normal"
         stable = now - self._candidates.presence.changed_at >= settings.stable_after_s
         has_competitors = any(
             state.authority.has_role(peer, "work") for peer in state.members if peer != self._candidates.me
         )
         settled = stable or not has_competitors
-        delay = settings.careful_settle_s if is_careful else 0.0 if settled else settings.settle_s
+        delay = settings.careful_settle_s if is_careful(run, key[1]) else 0.0 if settled else settings.settle_s
         if has_competitors and self._acquires_group(run, key[1], claim):
             delay = max(delay, settings.group_settle_s)
         if self._results.get(key) is not None:
@@ -191,6 +195,11 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                 if result is not None:
                     del self._held[cid]
                     ops += build_result_ops(held.claim, result)
+                elif (run := self._state.run(held.key[0])) and (skip := self._conditions.get_skip(run, held.key[1])):
+                    del self._held[cid]
+                    held.reason, held.inputs = "its condition is false", self._describe_inputs(held)
+                    # The release voids any grant to this claim, which would keep the result even if its inputs change.
+                    ops += [held.build_release(), *self._build_result_ops(held, skip)]
                 elif held.worker is None and self._is_for_worker(held):
                     del self._held[cid]
                     held.reason = "no worker is waiting on this machine anymore"
@@ -271,9 +280,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         if held.is_protected:
             return False
         run = self._state.run(held.key[0])
-        return self._candidates.requires_connectivity(
-            run is not None and run.submission is not None and run.submission.op.guarantee != "normal"
-        )
+        return self._candidates.requires_connectivity(run is not None and is_careful(run, held.key[1]))
 
     def requires_connectivity(self) -> bool:
         """Return whether a member must respond for this peer to keep a claim, or to claim such tasks again."""

@@ -15,6 +15,7 @@ from coterie_protocols.priority_queue import QUEUE_MAX, WorkflowPriorityQueue
 from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.claims.assignment import compute_claim_order
 from coterie_protocols.scheduling.claims.transfer_delays import MissingInput
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.stimuli import TransferEstimated
 from coterie_protocols.sync.messages import QUEUED, MemberUsage
@@ -25,6 +26,16 @@ POSITION_BYTES: Final = 6
 PASSED_OVER_S_MAX: Final = 600.0
 """How long a member may be passed over for members that run as many tasks, as all do on a machine with one slot."""
 NO_RUNNING_TASKS: Final[Mapping[PeerId, int]] = {}
+
+
+def is_careful(run: Run, task: str) -> bool:
+    """Return whether a task is claimed cautiously, and only while another member is reachable.
+
+    Grants make that unnecessary. In an at-most-once run that has them, the tasks that need none run no steps.
+    """
+    guarantee = "normal" if run.submission is None else run.submission.op.guarantee
+    has_grants = task in run.protected_tasks or (guarantee == "at-most-once" and run.sequence is not None)
+    return guarantee != "normal" and not has_grants
 
 
 @dataclass(slots=True)

@@ -67,7 +67,7 @@ class Quorum:
     def has_quorum(self, voters: tuple[PeerId, ...]) -> bool:
         return is_quorum(voters, [voter for voter in voters if self.is_reachable(voter)])
 
-    def get_wait_reason(self, run: Run, task: str) -> str:
+    def get_wait_reason(self, run: Run, task: str, *, is_skipped: bool = False) -> str:
         """Return why this peer must not hold an unstarted claim on a task, or "" if it may."""
         if run.get_decisions(self.state.authority).is_incomplete:
             return "waiting for events that a decision names"
@@ -76,4 +76,4 @@ class Quorum:
         if not run.has_settled_needs(task, self.state.authority):
             return "waiting for its dependencies"
         epoch = self.get_epoch(run)
-        return "" if epoch is not None and self.has_quorum(epoch.voters) else "no quorum is reachable"
+        return "" if is_skipped or (epoch is not None and self.has_quorum(epoch.voters)) else "no quorum is reachable"

@@ -1,6 +1,7 @@
 """Describes an attempt at a task from the clock alone, so that any member can evaluate it as its holder does."""
 
 from coterie_protocols.effects import StartTask
+from coterie_protocols.encoding import Cid
 from coterie_protocols.scheduling.authority.approval import get_approval, get_approver, get_gate, is_fork_request
 from coterie_protocols.scheduling.authority.requesters import get_person, list_all_initiators
 from coterie_protocols.scheduling.claims.task_facts import list_requesters
@@ -13,7 +14,12 @@ from coterie_protocols.scheduling.tasks.task import ClaimRecord
 
 def describe_attempt(state: State, run: Run, claim: ClaimRecord) -> StartTask:
     """Return the inputs of a claim's attempt, without `account` and `worker`, which only its holder knows."""
-    task, authority = claim.op.task, state.authority
+    return describe_task(state, run, claim.op.task, claim.op.attempt, claim.cid)
+
+
+def describe_task(state: State, run: Run, task: str, attempt: int, claim: Cid) -> StartTask:
+    """Like `describe_attempt`, but the attempt need not have been claimed."""
+    authority = state.authority
     assert run.submission is not None, "a known run has a submission"
     op, spec = run.submission.op, run.specs[task]
     approval, grant = get_approval(run, task, authority), run.get_grant(task, authority)
@@ -22,8 +28,8 @@ def describe_attempt(state: State, run: Run, claim: ClaimRecord) -> StartTask:
         run=run.id,
         task=task,
         job=spec.job,
-        attempt=claim.op.attempt,
-        claim=claim.cid,
+        attempt=attempt,
+        claim=claim,
         placement=op.placement,
         workflow=op.workflow,
         event=op.event,

@@ -133,16 +133,6 @@ def _has_unknown_group(submission: Submission, job: PlannedJob) -> bool:
     return workflow is not None and any(item.key == job.job and "concurrency" in item.nodes for item in workflow.jobs)
 
 
-def find_protected_jobs(submission: Submission, rules: Rules) -> set[str]:
-    """Return the keys of the jobs whose combinations all name a protected environment."""
-    git, jobs = submission.git, submission.plan.jobs
-    if git.is_debug or git.is_shadow or not submission.options.has_rules_v3:
-        return set()
-    names = ((job.job, _get_environment_name(job)) for job in jobs)
-    unprotected = {key for key, name in names if not (name and is_protected(rules.get(name), git.provenance))}
-    return {job.job for job in jobs} - unprotected
-
-
 def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Submit:
     """Mark the tasks whose jobs may use a protected environment. A placeholder passes the mark on to its jobs.
 

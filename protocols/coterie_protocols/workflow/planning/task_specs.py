@@ -1,6 +1,6 @@
 """Derive the task specifications of a run from its plan, and the run metadata that machine policies evaluate."""
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, assert_never
@@ -61,17 +61,12 @@ NAMED_BYTES_MAX: Final = 24 * 1024
 
 
 def build_task_specs(
-    plan: Plan,
-    placement: Placement,
-    gates: "Mapping[str, Gate]" = NO_GATES,
-    options: RunOptions = DEFAULT_OPTIONS,
-    protected: Container[str] = (),
+    plan: Plan, placement: Placement, gates: "Mapping[str, Gate]" = NO_GATES, options: RunOptions = DEFAULT_OPTIONS
 ) -> tuple[TaskSpec, ...]:
     """Return one task per job in dependency order, or a single task for all jobs if the placement is `run`.
 
-    `gates` holds the required approvals by job id, and `protected` the keys of the jobs that need a quorum to start.
-    Raise InvalidWorkflow if there are more tasks than the clock allows per run, or if a single-task run needs too many
-    labels, several concurrency groups, or an approval.
+    `gates` holds the required approvals by job id. Raise InvalidWorkflow if there are more tasks than the clock allows
+    per run, or if a single-task run needs too many labels, several concurrency groups, or an approval.
     """
     match placement:
         case "job":
@@ -81,7 +76,7 @@ def build_task_specs(
                     "can be distributed",
                     "split the workflow, or submit it with --placement run",
                 )
-            return _exclude_older_releases(build_job_tasks(plan.jobs, gates, options, protected), plan, options)
+            return _exclude_older_releases(build_job_tasks(plan.jobs, gates, options), plan, options)
         case "run":
             if gates:
                 raise InvalidWorkflow(
@@ -99,20 +94,20 @@ def build_task_specs(
 
 
 def build_job_tasks(
-    jobs: Iterable[PlannedJob], gates: "Mapping[str, Gate]", options: RunOptions, protected: Container[str] = ()
+    jobs: Iterable[PlannedJob], gates: "Mapping[str, Gate]", options: RunOptions
 ) -> tuple[TaskSpec, ...]:
     """Return the tasks of a workflow's jobs.
 
-    If a job has an `if`, and has a concurrency group or is `protected`, a placeholder task evaluates the condition
-    first. Otherwise, the job could cancel others in its group, or wait for a quorum, and then be skipped itself.
+    A job that has both an `if` and a concurrency group gets a placeholder task that evaluates the condition first.
+    Otherwise, the job could cancel others in its group and then be skipped itself.
     """
     tasks: list[TaskSpec] = []
     for _, matrix in groupby(jobs, lambda job: job.job):
         combinations = _select_combinations(tuple(matrix), options)
         first = combinations[0]
         is_gated = any(job.id in gates for job in combinations)
-        takes_turns = first.job in protected or any(job.concurrency is not None for job in combinations)
-        if first.if_ and takes_turns and not (first.deferred or is_gated or _is_split(first, options)):
+        has_group = any(job.concurrency is not None for job in combinations)
+        if first.if_ and has_group and not (first.deferred or is_gated or _is_split(first, options)):
             task = _apply_options(_build_condition_placeholder(first), first, options)
             tasks.append(replace(task, name="") if first.matrix else task)
             continue

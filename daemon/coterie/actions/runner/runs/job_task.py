@@ -68,6 +68,10 @@ class JobTask:
         jobs = self._select_represented_jobs()
         return self._expand_matrix(jobs) if jobs else None
 
+    def decide(self) -> JobOutcome | None:
+        """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
+        return self._evaluator.decide(self.workflow, self.workflow.planned[self._key][0])
+
     def _qualify(self, name: str) -> str:
         return qualify_name(self.workflow.prefix, name)
 
@@ -142,9 +146,7 @@ class JobTask:
                 return outcome
         gates = build_gates(submission, submission.approvers, split_calls=True)
         named = _mask_names(called, submission.plan.jobs)
-        # Only the clock knows which environments of a call are protected.
-        deployments = {job.job for job in named} - {job.job for job in named if not job.environment}
-        tasks = mark_called_tasks(build_job_tasks(named, gates, submission.options, deployments), submission)
+        tasks = mark_called_tasks(build_job_tasks(named, gates, submission.options), submission)
         return qualify_tasks(called.prefix, add_locks(_drop_held_groups(called, tasks), [*groups.values()][::-1]))
 
     def _close_call(self) -> JobOutcome:
