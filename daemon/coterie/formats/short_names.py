@@ -31,6 +31,11 @@ def match_named_jobs(name: str, names: Mapping[str, str]) -> list[str]:
     return [id_ for id_, shown in names.items() if shown in matches]
 
 
+def hide_placeholder(name: str) -> str:
+    """Return a job's name for people, without the suffix that it has until its `if`, approval or matrix is decided."""
+    return name.removesuffix(" (...)")
+
+
 def _split_words(text: str) -> set[str]:
     return set(_SEPARATORS.split(text.casefold())) - {""}
 

@@ -10,6 +10,7 @@ from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.members.views import FormerMemberView
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.views import EnvironmentView, ValueView
+from coterie.features.monitoring.notifications.notification import FailedJob
 from support.cli_runner import Cli
 from support.fake_daemon import OTHER, PEER, RUN, T0, FakeDaemon, make_job_view, make_run_view
 from support.fake_overview import FakeOverview
@@ -155,6 +156,17 @@ def test_shows_that_a_run_is_waiting_for_approval(cli: Cli, fake_daemon: FakeDae
     assert "● running" in cli("list").out
     fake_daemon.run_views[RUN] = make_run_view(jobs=(replace(make_job_view("deploy"), approval="beta approved: fine"),))
     assert "beta approved: fine" in cli("status", RUN).out
+
+
+def test_only_json_has_the_suffix_of_a_placeholder(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=(AWAITING_APPROVAL,))
+    for command in ("status", "explain"):
+        text = cli(command, RUN).out
+        assert "deploy" in text
+        assert "(...)" not in text
+    assert cli("status", RUN, "--json").json()["jobs"][0]["id"] == "deploy (...)"
+    assert cli("explain", RUN, "--json").json()["steps"][0]["name"] == "deploy (...)"
+    assert FailedJob("deploy (...)", "", "", "rejected", "", None, (), "").title == "deploy"
 
 
 def test_watch_does_not_repeat_a_state_that_starts_the_reason() -> None:

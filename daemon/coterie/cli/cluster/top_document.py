@@ -8,13 +8,14 @@ from coterie.cli.render.formatting import (
     format_age,
     format_count,
     format_run_time,
+    get_job_name,
     map_peer_names,
-    name_job,
     shorten_run_id,
 )
 from coterie.cli.runs.targets import list_executions
 from coterie.client.calls.client import Client
 from coterie.formats.documents import CapacityDocument, ExecutionDocument, JobDocument, MemberDocument, RunDocument
+from coterie.formats.short_names import hide_placeholder
 from coterie_protocols.results import QUORUM_WAIT
 
 ACTIVE_STATUSES = frozenset({"queued", "running"})
@@ -129,7 +130,7 @@ def _describe_job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> 
         "run": run["run"],
         "workflow": run["workflow"],
         "job": job["id"],
-        "name": name_job(job),
+        "name": get_job_name(job),
         "status": job["status"],
         "peer": job["peer"],
         "attempt": job["attempt"],
@@ -164,7 +165,7 @@ def format_running_rows(document: TopDocument) -> list[list[str]]:
     jobs = [
         [
             job["workflow"],
-            job["name"],
+            hide_placeholder(job["name"]),
             shorten_run_id(job["run"]),
             job["machine"],
             format_run_time(job),
@@ -188,6 +189,12 @@ def format_running_rows(document: TopDocument) -> list[list[str]]:
 def format_queue_rows(document: TopDocument) -> list[list[str]]:
     """Return the queued jobs as rows for QUEUE_HEADINGS."""
     return [
-        [job["workflow"], job["name"], shorten_run_id(job["run"]), format_age(job["submitted_at"]), job["reason"]]
+        [
+            job["workflow"],
+            hide_placeholder(job["name"]),
+            shorten_run_id(job["run"]),
+            format_age(job["submitted_at"]),
+            job["reason"],
+        ]
         for job in document["queue"]
     ]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
 from coterie.formats.multiaddrs import shorten_peer_id as shorten_peer_id
+from coterie.formats.short_names import hide_placeholder
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import get_conclusion, is_failed_job
 
@@ -77,7 +78,12 @@ def get_run_conclusion(run: "RunDocument") -> str:
 
 
 def name_job(job: "JobDocument") -> str:
-    """Return the name to display for a job, on one line. Older daemons send only its ID."""
+    """Return the name to display for a job."""
+    return hide_placeholder(get_job_name(job))
+
+
+def get_job_name(job: "JobDocument") -> str:
+    """Return a job's name for JSON output, on one line. Older daemons send only its ID."""
     return " ".join(job.get("name", "").split()) or job["id"]
 
 

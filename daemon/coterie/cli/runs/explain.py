@@ -8,7 +8,7 @@ import click
 
 from coterie.cli.options import daemon_options, run_argument, text_argument
 from coterie.cli.render.execution_table import get_first_line
-from coterie.cli.render.formatting import format_cancellation, format_clock_time, map_peer_names, name_job
+from coterie.cli.render.formatting import format_cancellation, format_clock_time, get_job_name, map_peer_names
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.run_context import format_breakage, format_request, select_context
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
@@ -17,6 +17,7 @@ from coterie.cli.runs.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
+from coterie.formats.short_names import hide_placeholder
 
 DETAIL_LINES_MAX = 20
 HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
@@ -94,7 +95,7 @@ def _explain_job(job: JobDocument, jobs: Sequence[JobDocument], members: Members
     attempts = format_attempts(job, map_peer_names(members)) if has_superseded_attempts(job) else ()
     return {
         "step": job["id"],
-        "name": name_job(job),
+        "name": get_job_name(job),
         "state": job["status"],
         "attempt": job["attempt"],
         "why": "\n".join((_format_reason(job, jobs, members) + _format_priority_change(job, priority), *attempts)),
@@ -140,7 +141,7 @@ def print_explanation(steps: list[ExplainedStepDocument]) -> None:
         print_text("every step completed on its first attempt")
     for step in sanitize_document(steps):
         attempt = f"  attempt {step['attempt']}" if step["attempt"] > 1 else ""
-        name = str(step.get("name") or step["step"])  # only the jobs of a run have names
+        name = hide_placeholder(str(step.get("name") or step["step"]))  # only the jobs of a run have names
         print_text(f"{format_status(step['state'])}  {colorize(name, 'bold')}{colorize(attempt, 'yellow')}")
         reason = str(step["why"]).removeprefix(f"{step['state']}: ")
         for line in () if reason == step["state"] else reason.splitlines():

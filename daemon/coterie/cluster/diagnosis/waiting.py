@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from coterie.formats.humanize import format_names
+from coterie.formats.short_names import hide_placeholder
 
 if TYPE_CHECKING:
     from coterie.cluster.views import JobView
@@ -66,4 +67,4 @@ def _find_dependencies(job: "JobDocument", jobs: "Sequence[JobDocument]") -> "li
 
 
 def _format_jobs(jobs: "Iterable[JobDocument]") -> str:
-    return format_names([f"{job.get('name') or job['id']} ({job['status']})" for job in jobs])
+    return format_names([f"{hide_placeholder(job.get('name') or job['id'])} ({job['status']})" for job in jobs])

@@ -88,7 +88,7 @@ const NothingRunning = ({ isNew }) =>
     ? html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">Nothing is running. Submit a workflow:<//>`
     : html`<${EmptyState}>Nothing is running.<//>`;
 
-const RunningJob = ({ row }) => html`<${Item} kind=${row.pauses.length ? "paused" : "running"} to=${buildJobPath(row.run, row.job)} name=${row.name || row.job} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
+const RunningJob = ({ row }) => html`<${Item} kind=${row.pauses.length ? "paused" : "running"} to=${buildJobPath(row.run, row.job)} name=${getJobName(row.name || row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
   time=${html`<${Duration} from=${row.started_at} />`}>
   ${row.step ? html`<p class="quiet-text inset">${row.step}</p>` : null}
   ${row.pauses.map((pause) => html`<p key=${pause.id} class="inset">Paused: <${Command} text=${pause.command} /></p>`)}
@@ -158,7 +158,7 @@ function InputRequest({ execution }) {
 
 /** A waiting job. `others` is the number of jobs in its run that wait for the same reason. */
 const WaitingJob = ({ row, others }) => html`<${Item} kind=${row.asks ? "asks" : "waiting"} to=${buildJobPath(row.run, others ? null : row.job)}
-  name=${others ? `${row.name || row.job} and ${formatCount(others, "other")}` : getJobName(row.name || row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
+  name=${others ? `${getJobName(row.name || row.job)} and ${formatCount(others, "other")}` : getJobName(row.name || row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
   time=${html`<${Duration} from=${row.submitted_at} />`}>
   <p class="inset">${row.asks ? "Waiting for approval from this machine." : row.why || "about to start"}</p>
   ${row.asks ? html`<div class="inset"><${Approval} run=${row.run} job=${row.job} name=${getJobName(row.name || row.job)} environments=${row.environments} commit=${row.commit} request=${row} /></div>` : null}

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Final, Literal
 
 from coterie.features.monitoring.notifications.result_changes import Result
+from coterie.formats.short_names import hide_placeholder
 
 CHANGES_MAX: Final = 10
 """The maximum number of changes per message. If there are more, the newest are listed and the rest are counted."""
@@ -38,7 +39,7 @@ class FailedJob:
 
     @property
     def title(self) -> str:
-        return self.name or self.job
+        return hide_placeholder(self.name or self.job)
 
 
 @dataclass(frozen=True, slots=True)
