@@ -202,8 +202,10 @@ async def test_secrets_are_reencrypted_when_membership_changes(team: Team, autoj
 
 
 async def test_a_member_leaves_reencryption_to_a_slow_one_that_precedes_it(
-    team: Team, autojump_clock: MockClock
+    team: Team, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The other members exist only as announcements, so they would go offline for acknowledging no event.
+    monkeypatch.setattr("coterie_protocols.presence.presence.Presence.declare_offline", lambda *_: None)
     names = [f"S{number}" for number in range(9)]
     async with team.start(ADMIN) as admin:
         for name in names:
