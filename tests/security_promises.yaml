@@ -296,6 +296,13 @@
         - test_all_members_apply_the_rules_of_an_admin_whose_removal_is_voided
         - test_unreadable_rules_close_their_environment
     - promise: >-
+        A pattern's secrets reach only the recorded repositories that match it, no fork, and no public repository unless
+        requested. A rename or a transfer does not lift its environment rules.
+      tests:
+        - test_a_patterns_secret_needs_a_matching_private_record
+        - test_a_claim_unlocks_no_secret_of_a_patterns_environment
+        - test_leaving_a_pattern_closes_its_environments
+    - promise: >-
         A local secret is never shared implicitly, nor without the rules that protect it.
       tests:
         - test_local_values_stay_local_until_they_are_shared_with_their_rules

@@ -82,7 +82,7 @@ class FakeValueStore:
     def list(self) -> tuple[ValueView, ...]:
         return tuple(self._make_view(*key) for key in sorted(self.entries))
 
-    def set(self, name: str, environment: str, value: str, repository: str = "") -> ValueView:
+    def set(self, name: str, environment: str, value: str, repository: str = "", public: bool = False) -> ValueView:
         assert not repository, "use a real ValueStore to test repository scopes"
         self.entries[environment, name.upper()] = value
         return self._make_view(environment, name.upper())

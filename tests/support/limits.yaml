@@ -284,6 +284,7 @@ Secrets and OpenID Connect:
   coterie.settings.sharing:VALUE_CHARS_MAX: Length of a shared setting, as JSON
   coterie_protocols.workflow.secrets.secret_validation:VALUE_BYTES_MAX: Size of a secret
   coterie_protocols.scheduling.authority.approval:APPROVERS_MAX: Approvers of an environment
+  coterie.cluster.secrets.record_notes:PATTERN_CHARS_MAX: Length of the pattern of a shared secret, variable or rule
   coterie.cluster.secrets.job_values:RESEAL_WAIT_S_MAX: Wait of a job for its secrets to be encrypted for a new machine
   coterie.actions.runner.output.masks:CHANCE_MATCH_CHARS_MAX:
     Length up to which a secret is not masked inside a hash or an ID

@@ -26,10 +26,12 @@ class _Body(BaseModel):
 class ValueBody(_Body):
     """A secret or variable to store. It applies to runs of `repository`, or to all runs if that is empty.
 
-    By default, it is `shared` only if the repository was added.
+    By default, it is `shared` only if the repository was added. If `repository` is a pattern, such as
+    `github.com/acme/*`, a secret applies only to private repositories unless it is `public`.
     """
 
     shared: bool | None = None
+    public: bool = False
     value: str
     environment: ShortString = ""
     repository: Annotated[str, Field(max_length=4096)] = ""

@@ -44,7 +44,7 @@ repository_option = single_option(
     "--repository",
     "-r",
     metavar="REPO",
-    help="Apply only to this repository: HOST/OWNER/NAME, a clone URL, or a local path.",
+    help="Apply only to this repository: HOST/OWNER/NAME, a clone URL, a local path, or a pattern such as 'OWNER/*'.",
 )
 web_option = click.option("--web", is_flag=True, help="Open in the dashboard instead.")
 log_failed_option = click.option("--log-failed", is_flag=True, help="Print the logs of only the failed steps.")

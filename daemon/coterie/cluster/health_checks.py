@@ -13,7 +13,7 @@ from coterie.cluster.diagnosis.approvers import (
     has_former_approver,
     select_remaining_approvers,
 )
-from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT
+from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT, describe_ignored_patterns
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.shared_service import SharedValueService
@@ -99,6 +99,7 @@ class HealthChecks:
                         "repositories", "warn", message, "follow that advice; it is checked again within an hour"
                     )
         yield from self._check_environments(members)
+        yield from self._check_patterns()
         for check in self.feature_checks:
             yield from check()
         if self.report is not None:
@@ -163,6 +164,30 @@ class HealthChecks:
             fix = "run `coterie environment set NAME` with its rules, and --protected or --no-protected"
             yield CheckView("environments", "warn", message, fix)
 
+    def _check_patterns(self) -> Iterator[CheckView]:
+        """Name the entries that only look as if they applied to a pattern, and the members that ignore patterns."""
+        entries: dict[str, Sequence[ValueView | EnvironmentView]] = {
+            "secret": self.daemon.get_value_store("secrets").list(),
+            "variable": self.daemon.get_value_store("variables").list(),
+            "environment": self.daemon.environments.list(),
+        }
+        for kind, items in entries.items():
+            names = {
+                f"{item.name} of {item.repository}" for item in items if "*" in item.repository and not item.is_pattern
+            }
+            if names:
+                message = (
+                    f"no run uses the {kind} {', '.join(sorted(names))}: its pattern is invalid, or predates 0.5.0"
+                )
+                fix = f"repeat `coterie {kind} set` with --repository 'HOST/OWNER/*', or run `coterie {kind} remove`"
+                yield CheckView("patterns", "warn", message, fix)
+        sharing = self.sharing  # shared rules have warnings of their own
+        if sharing and any(
+            item.is_pattern for item in (*sharing.list_values("secret"), *sharing.list_values("variable"))
+        ):
+            for message in describe_ignored_patterns(sharing.node):
+                yield CheckView("older members", "warn", message, OLDER_MEMBERS_HINT)
+
     def _check_secrets(self, triggers: TriggerServices) -> Iterator[CheckView]:
         """Warn about secrets that are not bound to a repository.
 
@@ -188,7 +213,7 @@ class HealthChecks:
         repositories = [item for item in triggers.repositories.list_repositories() if item.host_type != "directory"]
         bound_names = {name for item in repositories for name in item.bound_names}
         secrets = self.daemon.get_value_store("secrets").list()
-        if names := sorted({item.name for item in secrets if item.repository in bound_names}):
+        if names := sorted({item.name for item in secrets if item.repository in bound_names or item.is_pattern}):
             message = f"{', '.join(names)}: stored only on this machine, and empty whenever another machine polls"
             yield CheckView("local secrets", "warn", message, "run `coterie secret share NAME --repository REPO`")
 

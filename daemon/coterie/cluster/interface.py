@@ -29,7 +29,7 @@ class Values(Protocol):
         """Return all entries. The values of secrets are omitted."""
         ...
 
-    def set(self, name: str, environment: str, value: str, repository: str = "") -> ValueView:
+    def set(self, name: str, environment: str, value: str, repository: str = "", public: bool = False) -> ValueView:
         """Durably add or replace an entry. May raise BadValue, whose message never includes the value."""
         ...
 

@@ -431,6 +431,12 @@ class ValueView:
     repository: str = ""
     is_shared: bool = False
     is_orphaned: bool = False
+    is_pattern: bool = False
+    """Whether `repository` is a pattern. It is not if a release before 0.5.0 stored the value."""
+    includes_public: bool = False
+    """Whether a pattern's secret also applies to repositories that are not known to be private."""
+    matches: tuple[str, ...] = ()
+    """The repositories to which it applies through its pattern."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -465,6 +471,9 @@ class EnvironmentView:
     is_orphaned: bool = False
     closes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    is_pattern: bool = False
+    matches: tuple[str, ...] = ()
+    """The repositories to which the rules apply because `repository` is a pattern."""
     schema: Literal["coterie.environment/1"] = "coterie.environment/1"
 
 

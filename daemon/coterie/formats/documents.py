@@ -379,6 +379,9 @@ class ValueDocument(TypedDict):
     repository: NotRequired[str]
     is_shared: NotRequired[bool]
     is_orphaned: NotRequired[bool]
+    is_pattern: NotRequired[bool]
+    includes_public: NotRequired[bool]
+    matches: NotRequired[list[str]]
 
 
 class ValuesDocument(TypedDict):
@@ -398,6 +401,8 @@ class EnvironmentDocument(TypedDict):
     is_orphaned: NotRequired[bool]
     closes: NotRequired[list[str]]
     warnings: NotRequired[list[str]]
+    is_pattern: NotRequired[bool]
+    matches: NotRequired[list[str]]
     schema: Literal["coterie.environment/1"]
 
 

@@ -70,6 +70,8 @@ RUNNER_LABELS_VERSION: Final = 7
 """Accepts the labels of other providers of runners, and leaves x64 labels to x64 members."""
 SERVERS_VERSION: Final = 7
 """The first version that knows the role `server`."""
+PATTERNS_VERSION: Final = 7
+"""The first version that applies the shared values of a pattern of repositories."""
 VERSION: Final = 7
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -85,3 +85,16 @@ def test_doctor_suggests_a_secret_for_only_this_repository(
     monkeypatch.chdir(work.directory)
     checks = list(check_workflows(Settings(container_engine="none"), find_client(tmp_path / "control.sock")))
     assert f"coterie secret set KEY --repository {ADDED}" in repr(checks)
+
+
+@pytest.mark.parametrize("scope", ["git.example.org/other/*", "git.example.org/acme", "git.example.org/*/app"])
+def test_a_scope_that_matches_no_repository_gets_a_warning(cli: Cli, scope: str) -> None:
+    assert f"warning: {scope} matches no repository" in cli("variable", "set", "A", "1", "-r", scope).err
+
+
+def test_a_pattern_takes_the_host_of_its_owner(cli: Cli) -> None:
+    stderr = cli("variable", "set", "A", "1", "-r", "Acme/*").err
+    assert ("A of git.example.org/acme/* is set" in stderr, "warning" in stderr) == (True, False)
+    assert "git.example.org/acme/*" in cli("variable", "list", "-r", "acme/*").out
+    assert "removed variable A" in cli("variable", "remove", "A", "-r", "acme/*").err
+    assert "include the host, as in 'github.com/other/*'" in cli("variable", "set", "A", "1", "-r", "other/*").err

@@ -11,13 +11,14 @@ from typing import Literal
 from coterie.api.bodies import EnvironmentBody, ValueBody
 from coterie.api.routing import Routes
 from coterie.cluster.interface import Daemon
-from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.shared_service import ScopedView, SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.secrets.shared_values import SharedKind
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope
 
 ApproverResolver = Callable[[Sequence[str], str], Awaitable[tuple[str, ...]]]
 """Looks up the people and teams among the approvers of a repository's environment."""
@@ -34,21 +35,24 @@ def add_value_routes(
     async def list_() -> ValuesView:
         """List the secrets or variables that are stored on this machine, followed by the shared ones."""
         shared = sharing.list_values(kind) if sharing else ()
-        return ValuesView((*daemon.get_value_store(plural).list(), *shared))
+        return ValuesView(_add_matches(sharing, *daemon.get_value_store(plural).list(), *shared))
 
     @routes.put(path + "/{name}", name=f"set {plural}", tags=[plural])
     async def set_(name: str, body: ValueBody) -> ValueView:
         """Add or replace a secret or variable. Responds once the change is durable."""
         scope = body.repository, body.environment, name
+        if body.public and not (kind == "secret" and is_pattern_scope(body.repository)):
+            raise UserError("--public applies only to the secrets of a pattern", "add --repository 'OWNER/*'")
         if _selects_shared(sharing, body.shared, kind, *scope, is_new=True):
-            return await _require(sharing).set_value(kind, *scope, body.value)
-        local = daemon.get_value_store(plural)
-        return local.set(name, body.environment, body.value, body.repository)
+            view = await _require(sharing).set_value(kind, *scope, body.value, body.public)
+        else:
+            view = daemon.get_value_store(plural).set(name, body.environment, body.value, body.repository, body.public)
+        return _add_matches(sharing, view)[0]
 
     @routes.post(path + "/{name}/share", name=f"share {plural}", tags=[plural])
     async def share(name: str, environment: str = "", repository: str = "") -> ValueView:
         """Turn a secret or variable that is stored on this machine into a shared one."""
-        return await _require(sharing).share_value(kind, repository, environment, name)
+        return _add_matches(sharing, await _require(sharing).share_value(kind, repository, environment, name))[0]
 
     @routes.delete(path + "/{name}", name=f"remove {plural}", tags=[plural])
     async def remove(name: str, environment: str = "", repository: str = "", shared: bool | None = None) -> ValuesView:
@@ -67,7 +71,7 @@ def add_environment_routes(
     async def environments() -> EnvironmentsView:
         """List the environments that have protection rules on this machine, followed by those with shared rules."""
         shared = sharing.list_environments() if sharing else ()
-        return EnvironmentsView((*daemon.environments.list(), *shared))
+        return EnvironmentsView(_add_matches(sharing, *daemon.environments.list(), *shared))
 
     @routes.put("/v1/environments/{name}")
     async def set_environment(name: str, body: EnvironmentBody) -> EnvironmentView:
@@ -82,15 +86,15 @@ def add_environment_routes(
             names_people = not body.repository and any(map(name_forge_approver, approvers))
             is_shared = names_people or sharing.should_share_rules(body.repository, name)
         if is_shared:
-            return await _require(sharing).set_environment(environment)
+            return _add_matches(sharing, await _require(sharing).set_environment(environment))[0]
         if sharing is not None:
             sharing.require_local_rules_allowed(body.repository, name, environment)
-        return daemon.environments.set(environment)
+        return _add_matches(sharing, daemon.environments.set(environment))[0]
 
     @routes.post("/v1/environments/{name}/share")
     async def share_environment(name: str, repository: str = "") -> EnvironmentView:
         """Turn the rules that are stored on this machine into shared ones."""
-        return await _require(sharing).share_environment(repository, name)
+        return _add_matches(sharing, await _require(sharing).share_environment(repository, name))[0]
 
     @routes.delete("/v1/environments/{name}")
     async def remove_environment(name: str, repository: str = "", shared: bool | None = None) -> EnvironmentsView:
@@ -127,6 +131,10 @@ def _selects_shared(
     if not is_new:
         return sharing.can_remove(kind, repository, environment, name)
     return sharing.has(kind, repository, environment, name) or sharing.is_shared_by_default(repository)
+
+
+def _add_matches(sharing: SharedValueService | None, *views: ScopedView) -> tuple[ScopedView, ...]:
+    return sharing.add_matches(views) if sharing else views
 
 
 def _require(sharing: SharedValueService | None) -> SharedValueService:

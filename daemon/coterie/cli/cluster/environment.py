@@ -14,6 +14,8 @@ from coterie.cli.cluster.secret_scopes import (
     format_sharing,
     is_added,
     list_environment_rules,
+    parse_scope,
+    report_matches,
     resolve_repository_name,
     warn_about_clone,
     warn_about_closed_environments,
@@ -29,7 +31,6 @@ from coterie.cli.options import (
     AdvisedCommand,
     daemon_options,
     get_client,
-    parse_repository_option,
     repository_option,
     text_argument,
 )
@@ -108,7 +109,8 @@ def set_(
     for option, values in (("--branch", branches), ("--tag", tags), ("--approver", approvers)):
         if not all(map(str.strip, values)):
             raise UserError(f"{option} is empty", "give it a value, or omit the option")
-    client, scope = get_client(socket), parse_repository_option(repository)
+    client = get_client(socket)
+    scope = parse_scope(client, repository)
     rules = {
         "repository": scope,
         "branches": branches,
@@ -176,7 +178,7 @@ def share(socket: Path | None, as_json: bool, repository: str | None, name: str)
     """Share the local rules of the environment NAME, so that they apply to all runs in the coterie."""
     client = get_client(socket)
     path = f"/v1/environments/{quote_segment(name)}/share"
-    document: EnvironmentDocument = client.post(path, repository=parse_repository_option(repository))
+    document: EnvironmentDocument = client.post(path, repository=parse_scope(client, repository))
     _report_rules(client, document, as_json)
 
 
@@ -187,11 +189,14 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
     refs, approver_names = _format_refs(document), _format_approvers(document, map_peer_names(client.members()))
     scope = f" of {document['repository']}" if document["repository"] else ""
     print_message(f"{colorize('✓', 'green', sys.stderr)} environment {document['name']}{scope} allows {refs}")
+    report_matches(client, document)
     if approver_names:
         print_message(f"  its jobs require approval from {approver_names}")
     if document.get("protected"):
         print_message("  protected: its jobs start at most once, and one at a time in their concurrency group")
-    elif document.get("protected") is None and not is_added(client, document["repository"]):
+    elif document.get("protected") is None and not (
+        document.get("matches") or is_added(client, document["repository"])
+    ):
         print_message("  except in added repositories, a job can run twice after a machine failure")
         print_message("  to prevent that, repeat this command with --protected")
     for warning in document.get("warnings", ()):
@@ -267,7 +272,7 @@ def remove(socket: Path | None, as_json: bool, repository: str | None, shared: b
     client = get_client(socket)
     previous = client.environments()["environments"]
     path = f"/v1/environments/{quote_segment(name)}"
-    scope = parse_repository_option(repository)
+    scope = parse_scope(client, repository)
     document: EnvironmentsDocument = client.delete(path, repository=scope, shared=shared)
     if as_json:
         print_json(document)

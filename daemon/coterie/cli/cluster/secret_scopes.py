@@ -5,11 +5,16 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
+from coterie.cli.options import parse_repository_option
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
+from coterie.formats.humanize import format_names
+from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, BadValue
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, rank_scope
 
 REGISTRATIONS_SHOWN_MAX = 5
 
@@ -59,6 +64,50 @@ def find_added_origin(client: Client, repository: str) -> str:
     return find_added_name(client, names) if names and not is_added(client, repository) else ""
 
 
+def parse_scope(client: Client, option: str | None) -> str:
+    """Parse --repository. A pattern without a host gets that of its owner's repositories. May raise UserError."""
+    scope = parse_repository_option(option)
+    owner = scope.rpartition("/")[0].lower()
+    if not is_pattern_scope(scope) or owner == "localhost" or not set(owner).isdisjoint("/.:"):
+        return scope
+    names = (entry["repository"] for entry in _list_repositories(client))
+    hosts = sorted({name.rsplit("/", 2)[0] for name in names if name.split("/")[1:][-2:-1] == [owner]})
+    if len(hosts) != 1:
+        problem = f"{owner} has repositories on several hosts" if hosts else f"no repository of {owner} has been added"
+        raise UserError(problem, f"include the host, as in '{next(iter(hosts), 'github.com')}/{scope}'")
+    return f"{hosts[0]}/{scope}"
+
+
+def _contains(entry: ValueDocument | EnvironmentDocument, scope: str) -> bool:
+    """Return whether an entry's scope includes all repositories of `scope`."""
+    own = entry.get("repository", "")
+    return matches_pattern(own, scope) if entry.get("is_pattern") else own in ("", scope) and "*" not in own
+
+
+def report_matches(client: Client, entry: ValueDocument | EnvironmentDocument) -> None:
+    """Name the repositories that a pattern selects or skips, and warn if a scope selects none."""
+    scope, matches = entry.get("repository", ""), entry.get("matches", ())
+    if not scope or os.path.isdir(scope) or (entry.get("is_shared") and not entry.get("is_pattern")):
+        return
+    recorded = {name for item in _list_repositories(client) for name in item.get("bound_names", ())}
+    selected = sorted(name for name in recorded if _contains(entry, name))
+    if matches:
+        print_message(f"  it applies to {format_names(matches)}, and to matching repositories that are added later")
+    if entry.get("is_pattern") and (skipped := [name for name in selected if name not in matches]):
+        print_message(f"  it skips {format_names(skipped)}; for repositories that are not private, add --public")
+    if not selected:
+        print_message(f"  warning: {scope} matches no repository in `coterie repository list`")
+        if any(name.startswith(f"{scope}/") for name in recorded):
+            print_message(f"  for all repositories of that owner, use{format_scope_options('', f'{scope}/*')}")
+
+
+def warn_about_overriding_values(values: Sequence[ValueDocument], value: ValueDocument) -> None:
+    """Name the repositories in a pattern that have a value of their own, such as one that a migration imported."""
+    others = (item for item in values if (item["name"], item["environment"]) == (value["name"], value["environment"]))
+    if names := sorted({item.get("repository", "") for item in others}.intersection(value.get("matches", ()))):
+        print_message(f"  these repositories keep their own value: {format_names(names)}")
+
+
 def resolve_repository_name(client: Client, repository: str) -> str:
     """Return the name under which the values for `repository` are listed. Raise BadValue if it names no repository.
 
@@ -90,7 +139,8 @@ def warn_about_other_pollers(client: Client, repository: str) -> None:
     names = [
         entry["repository"]
         for entry in _list_repositories(client)
-        if len(entry.get("pollers", ())) > 1 and repository in ("", *entry.get("bound_names", ()))
+        if len(entry.get("pollers", ())) > 1
+        and (repository in ("", *entry.get("bound_names", ())) or matches_pattern(repository, entry["repository"]))
     ]
     if names:
         print_message(
@@ -115,7 +165,10 @@ def format_sharing(entry: ValueDocument | EnvironmentDocument) -> str:
 
 def format_repository(entry: ValueDocument | EnvironmentDocument) -> str:
     """Return the cell for an entry's repository in a table."""
-    return (entry.get("repository") or "(all)") + (" (removed)" if entry.get("is_orphaned") else "")
+    scope = entry.get("repository") or "(all)"
+    is_inactive = "*" in scope and not entry.get("is_pattern")
+    notes = {"removed": entry.get("is_orphaned"), "inactive": is_inactive, "public too": entry.get("includes_public")}
+    return scope + "".join(f" ({note})" for note, applies in notes.items() if applies)
 
 
 def warn_about_closed_environments(environments: Sequence[EnvironmentDocument], name: str | None = None) -> None:
@@ -124,7 +177,7 @@ def warn_about_closed_environments(environments: Sequence[EnvironmentDocument], 
         for repository in rules.get("closes", ()) if name in (None, rules["name"]) else ():
             print_message(
                 f"  warning: {rules['name']} is closed in {repository}, because its rules were set under another "
-                "repository ID; to open it, see: coterie doctor"
+                "repository ID or name; to open it, see: coterie doctor"
             )
 
 
@@ -147,6 +200,7 @@ def warn_about_registrations(client: Client, repository: str) -> None:
             f"{entry['repository']}:"
             for entry in _list_repositories(client)
             if repository not in (entry.get("bound_names") or (repository,))
+            and not matches_pattern(repository, entry["repository"])
         )
         names = [name for name in names if not name.startswith(unaffected)]
     if names:
@@ -186,14 +240,15 @@ def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
 
 
 def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> None:
-    """Name the repositories to which rules for all repositories do not apply."""
-    if rules["repository"]:
+    """Name the repositories to which the rules for a pattern, or for all repositories, do not apply."""
+    if rules["repository"] and not rules.get("is_pattern"):
         return
     repositories = {
         other["repository"]
         for other in list_environment_rules(client)
         if other["name"] == rules["name"]
-        and other["repository"]
+        and other["repository"] != rules["repository"]
+        and _contains(rules, other["repository"])
         and not other.get("is_orphaned")
         and (other.get("is_shared") or not rules.get("is_shared"))
     }
@@ -236,11 +291,11 @@ def _find_rules(
         rules
         for rules in environments
         if rules["name"] == secret["environment"]
-        and rules["repository"] in ("", repository)
+        and _contains(rules, repository)
         and (rules.get("is_shared") or not secret.get("is_shared"))
         and not rules.get("is_orphaned")
     )
-    return max(applicable, key=lambda rules: rules["repository"], default=None)
+    return max(applicable, key=lambda rules: rank_scope(rules["repository"]), default=None)
 
 
 def warn_about_remaining_secrets(
@@ -248,8 +303,8 @@ def warn_about_remaining_secrets(
 ) -> None:
     """Name the secrets to which the `removed` rules applied, what protects them now, and how to remove them."""
     for entry in client.list_values("secret")["values"]:
-        repository = entry.get("repository") or removed["repository"]
-        if entry["environment"] != removed["name"] or removed["repository"] not in ("", repository):
+        repository = removed["repository"] if _contains(entry, removed["repository"]) else entry.get("repository", "")
+        if entry["environment"] != removed["name"] or not _contains(removed, repository):
             continue
         print_message(f"  the {format_sharing(entry)} secret {entry['name']}{format_scope(entry)} remains")
         if entry.get("is_orphaned"):

@@ -14,8 +14,11 @@ from coterie.cli.cluster.secret_scopes import (
     format_scope_options,
     format_sharing,
     list_environment_rules,
+    parse_scope,
+    report_matches,
     resolve_repository_name,
     warn_about_clone,
+    warn_about_overriding_values,
     warn_about_registrations,
     warn_repository_access,
 )
@@ -24,7 +27,6 @@ from coterie.cli.options import (
     AdvisedCommand,
     daemon_options,
     get_client,
-    parse_repository_option,
     repository_option,
     single_option,
     text_argument,
@@ -43,6 +45,7 @@ from coterie_protocols.workflow.secrets.secret_validation import (
     VALUE_BYTES_MAX,
     validate_name,
 )
+from coterie_protocols.workflow.secrets.value_scopes import rank_scope
 
 Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 Kind = Literal["secret", "variable"]
@@ -89,6 +92,7 @@ def variable() -> None:
 Example:   coterie secret set TOKEN                              prompts for the value
            coterie secret set DEPLOY_KEY < ~/.ssh/id_deploy
            coterie secret set TOKEN --repository github.com/acme/app
+           coterie secret set TOKEN --repository 'acme/*'
 """,
 )
 @daemon_options
@@ -96,6 +100,7 @@ Example:   coterie secret set TOKEN                              prompts for the
 @repository_option
 @sharing_option
 @dependabot_option
+@click.option("--public", is_flag=True, help="With a pattern, apply to public repositories too.")
 @click.option(
     "--file", type=click.Path(path_type=Path), metavar="FILE", help="Read the value from FILE; use - for stdin."
 )
@@ -107,16 +112,17 @@ def set_secret(
     repository: str | None,
     shared: bool | None,
     dependabot: bool,
+    public: bool,
     file: Path | None,
     name: str,
 ) -> None:
     """Set the secret NAME from a file, stdin or a hidden prompt."""
     if "=" in name:
         raise UserError(*SECRET_ARGUMENT_ERROR)
-    scope = _select_scope(environment, dependabot), parse_repository_option(repository)
+    scope = _select_scope(environment, dependabot), _parse_scope(socket, repository)
     if repository is not None:  # Reject an invalid repository before prompting for the value.
         resolve_repository_name(get_client(socket), scope[1])
-    _set_value("secret", socket, as_json, scope, shared, name, _read_value(validate_name(name), file))
+    _set_value("secret", socket, as_json, scope, shared, name, _read_value(validate_name(name), file), public)
 
 
 @variable.command(
@@ -152,7 +158,7 @@ def set_variable(
         name, _, value = name.partition("=")
     if value is not None and file is not None:
         raise UserError("VALUE and --file cannot be used together", "pass only one of them")
-    scope = environment, parse_repository_option(repository)
+    scope = environment, _parse_scope(socket, repository)
     _set_value(
         "variable",
         socket,
@@ -164,6 +170,10 @@ def set_variable(
     )
 
 
+def _parse_scope(socket: Path | None, repository: str | None) -> str:
+    return "" if repository is None else parse_scope(get_client(socket), repository)
+
+
 def _select_scope(environment: str, dependabot: bool) -> str:
     if dependabot and environment:
         raise UserError("--dependabot and --environment cannot be used together", "pass only one of them")
@@ -171,11 +181,18 @@ def _select_scope(environment: str, dependabot: bool) -> str:
 
 
 def _set_value(
-    kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], shared: bool | None, name: str, value: str
+    kind: Kind,
+    socket: Path | None,
+    as_json: bool,
+    scope: tuple[str, str],
+    shared: bool | None,
+    name: str,
+    value: str,
+    public: bool = False,
 ) -> None:
     environment, repository = scope
     client = get_client(socket)
-    document = client.set_value(kind, name, environment, value, repository, shared)
+    document = client.set_value(kind, name, environment, value, repository, shared, public)
     _report_value(client, kind, document, as_json)
 
 
@@ -184,6 +201,9 @@ def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: 
         print_json(document)
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{format_scope(document)} is set")
+    report_matches(client, document)
+    if document.get("matches"):
+        warn_about_overriding_values(client.list_values(kind)["values"], document)
     if document["environment"] == DEPENDABOT_SCOPE:
         print_message("  shared: Dependabot's runs use it, so the dependencies that they update can read it")
     elif document.get("is_shared"):
@@ -236,7 +256,7 @@ def _remove_value(
     document: ValuesDocument = client.delete(
         f"/v1/{kind}s/{quote_segment(name)}",
         environment=environment,
-        repository=parse_repository_option(repository),
+        repository=parse_scope(client, repository),
         shared=shared,
     )
     if as_json:
@@ -259,7 +279,7 @@ def share_secret(socket: Path | None, as_json: bool, environment: str, repositor
     """Share the local secret NAME with the coterie. Every machine that runs jobs can then decrypt it."""
     client = get_client(socket)
     _report_value(
-        client, "secret", client.share_value("secret", name, environment, parse_repository_option(repository)), as_json
+        client, "secret", client.share_value("secret", name, environment, parse_scope(client, repository)), as_json
     )
 
 
@@ -271,7 +291,7 @@ def share_secret(socket: Path | None, as_json: bool, environment: str, repositor
 def share_variable(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
     """Share the local variable NAME with the coterie. Every machine can then read it."""
     client = get_client(socket)
-    document = client.share_value("variable", name, environment, parse_repository_option(repository))
+    document = client.share_value("variable", name, environment, parse_scope(client, repository))
     _report_value(client, "variable", document, as_json)
 
 
@@ -332,7 +352,7 @@ def remove_variable(
 
 
 def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository: str | None) -> None:
-    """Print the stored secrets or variables, optionally only those of one repository."""
+    """Print the stored secrets or variables, optionally only those of one repository and of its patterns."""
     client = get_client(socket)
     document = client.list_values(kind)
     if repository is not None:
@@ -340,9 +360,11 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
         name = (
             repository
             if repository in repositories
-            else resolve_repository_name(client, parse_repository_option(repository))
+            else resolve_repository_name(client, parse_scope(client, repository))
         )
-        document["values"] = [entry for entry in document["values"] if entry.get("repository") == name]
+        document["values"] = [
+            entry for entry in document["values"] if name in (entry.get("repository"), *entry.get("matches", ()))
+        ]
     if as_json:
         print_json(document)
         return
@@ -432,5 +454,9 @@ def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list
 
     Entries for all repositories come first, so that a later, more specific entry can override them.
     """
-    current = [entry for entry in values if not entry.get("is_orphaned")]
-    return [entry for name in ("", *names) for entry in current if entry.get("repository", "") == name]
+    current: list[Scoped] = [entry for entry in values if not entry.get("is_orphaned")]
+    patterns: list[Scoped] = [entry for entry in current if not set(names).isdisjoint(entry.get("matches", ()))]
+    patterns.sort(key=lambda entry: (bool(entry.get("is_shared")), rank_scope(entry.get("repository", ""))))
+    own: list[Scoped] = [entry for name in names for entry in current if entry.get("repository") == name]
+    common: list[Scoped] = [entry for entry in current if not entry.get("repository")]
+    return common + patterns + own

@@ -165,15 +165,23 @@ class Client(ExecutionCalls, TaskCalls):
         return self.get(f"/v1/{kind}s")
 
     def set_value(
-        self, kind: ValueKind, name: str, environment: str, value: str, repository: str = "", shared: bool | None = None
+        self,
+        kind: ValueKind,
+        name: str,
+        environment: str,
+        value: str,
+        repository: str = "",
+        shared: bool | None = None,
+        public: bool = False,
     ) -> ValueDocument:
         """Set a secret or variable. An empty `environment` or `repository` matches all.
 
-        By default, the value is shared if it already is, or if its repository was added.
+        By default, the value is shared if it already is, or if its repository was added. A secret for a pattern, such
+        as `github.com/acme/*`, applies only to private repositories unless it is `public`.
         """
         scope = {"repository": repository} if repository else {}
         sharing = {} if shared is None else {"shared": shared}  # older daemons reject the key
-        body = {"environment": environment, "value": value, **scope, **sharing}
+        body = {"environment": environment, "value": value, **scope, **sharing, **({"public": True} if public else {})}
         return self.put(f"/v1/{kind}s/{quote_segment(name)}", body)
 
     def share_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValueDocument:

@@ -64,6 +64,12 @@ def describe_ignored_rules(replica: ReplicaQueries, rules: EnvironmentRules, *, 
             yield f"{names} would ignore {rule.name} until upgraded to {rule.release} or later"
 
 
+def describe_ignored_patterns(replica: ReplicaQueries) -> Iterator[str]:
+    """Yield a warning if a member would start or run jobs without the shared values and rules of patterns."""
+    if names := _name_older(replica, "0.5.0", (*_RUNNERS, "submit"), includes_pollers=False):
+        yield f"{names} would ignore the shared values and rules of patterns until upgraded to 0.5.0 or later"
+
+
 def describe_reused_gates(replica: ReplicaQueries) -> Iterator[str]:
     """Yield a warning if an older member can poll. It records the tree by which older workers reuse any job."""
     if names := _name_older(replica, "0.5.0", (), includes_pollers=True):

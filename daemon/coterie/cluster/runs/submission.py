@@ -45,6 +45,7 @@ from coterie_protocols.workflow.authority.repository_scope import scope_group, s
 from coterie_protocols.workflow.authority.shadow_runs import skip_jobs_with_effects
 from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.blobs.registration import (
+    BOUND_TO_PATTERN,
     BOUND_TO_REPOSITORY,
     PASSED_EXPLICITLY,
     RegisteredWorkflow,
@@ -73,6 +74,7 @@ from coterie_protocols.workflow.planning.task_specs import (
 )
 from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
 from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope
 
 TITLE_CHARS_MAX: Final = 256
 LIMIT_HINTS: Final = {
@@ -193,9 +195,8 @@ class Submitter:
 
     def list_shared_secrets(self, provenance: Provenance | None) -> set[str]:
         """Return the names of a repository's shared secrets, including those of environments and of Dependabot."""
-        scopes = ("", provenance.repository_id if provenance else "")
-        records = self._shared.records.read_all().values()
-        return {record.name for record in records if record.kind == "secret" and record.repository_id in scopes}
+        records = self._shared.iter_applicable(provenance.repository_id if provenance else "")
+        return {record.name for record in records if record.kind == "secret"}
 
     def collect_values(self, request: SubmitRequest, *, with_local_secrets: bool = True) -> RunValues:
         """Return the variables and secrets that a run can read. May raise UserError."""
@@ -259,19 +260,24 @@ class Submitter:
 
     def _read_own_values(self, request: SubmitRequest, used: SecretUsage) -> OwnValues:
         """Return the values that this machine stores for a workflow, excluding those of other repositories."""
-        stores, repositories = self._values, request.repositories
+        stores, repositories, provenance = self._values, request.repositories, request.git.provenance
+        recorded = self._replica.coterie.repositories.get(provenance.repository_id) if provenance else None
         rules = stores.environments.get_rules(repositories)
         precedence: dict[str, str] = {}
         for kind, store, referenced, overrides in (
             ("secret", stores.secrets, used.secrets, request.secrets),
             ("variable", stores.variables, used.variables, request.variables),
         ):
-            marks = dict.fromkeys(store.get_repository_scoped_names(repositories), BOUND_TO_REPOSITORY)
+            marks = {
+                name: BOUND_TO_PATTERN if is_pattern_scope(scope) else BOUND_TO_REPOSITORY
+                for name, scope in store.get_scopes(repositories, recorded).items()
+                if scope
+            }
             marks |= dict.fromkeys(map(str.upper, overrides), PASSED_EXPLICITLY)
             precedence |= {build_precedence_key(kind, name): marks[name] for name in marks if referenced & {name, ALL}}
         return OwnValues(
-            stores.secrets.get_values(repositories),
-            stores.variables.get_values(repositories),
+            stores.secrets.get_values(repositories, recorded),
+            stores.variables.get_values(repositories, recorded),
             {name: rules[name] for name in rules if used.environments & {name, ALL}},
             precedence,
         )

@@ -1,7 +1,7 @@
 """Stores environment protection rules by repository, in one private file."""
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +11,7 @@ from coterie.system.disk import require_known_format, translate_disk_errors, wri
 from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.scheduling.authority.approval import APPROVERS_MAX
+from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.authority.environment_rules import (
     PATTERNS_MAX,
     EnvironmentRules,
@@ -20,11 +21,13 @@ from coterie_protocols.workflow.authority.environment_rules import (
 )
 from coterie_protocols.workflow.events.filter_pattern import validate_pattern
 from coterie_protocols.workflow.secrets.secret_validation import BadValue, validate_environment
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, rank_scope
 
 FORMAT: Final = "coterie.environments/1"
 NAME_CHARS_MAX: Final = 200
 """The name becomes part of a label on jobs that wait for approval, and labels are limited to 256 characters."""
 _NO_RULES: Final[Rules] = {}
+_NamesByPattern = Mapping[str, Sequence[str]]
 
 
 class EnvironmentStore:
@@ -36,7 +39,7 @@ class EnvironmentStore:
     def __init__(self, path: Path) -> None:
         """Load the file. Raise UserError if it exists but cannot be read."""
         self._path = path
-        self._rules = _read(path)
+        self._rules, self._patterns = _read(path)
         self.revision = 0
         """The number of changes since the file was loaded."""
 
@@ -51,12 +54,20 @@ class EnvironmentStore:
     def get_rules(self, repositories: Iterable[str] = ()) -> Rules:
         """Return the rules for a repository, whose alternative names are `repositories`.
 
-        Repository rules override the rules for all repositories, and later names override earlier ones.
+        Later names override earlier ones, then the patterns that match one, then the rules for all repositories.
         """
-        merged: dict[str, EnvironmentRules] = {}
-        for repository in (ALL_REPOSITORIES, *repositories):
+        merged, names = dict(self._rules.get(ALL_REPOSITORIES, _NO_RULES)), tuple(repositories)
+        for pattern in sorted(self._patterns, key=rank_scope):
+            if any(matches_pattern(pattern, name) for name in names):
+                rules = self._rules.get(pattern, _NO_RULES)
+                merged.update({name: rules[name] for name in rules if self.is_pattern(pattern, name)})
+        for repository in names:
             merged.update(self._rules.get(repository, _NO_RULES))
         return merged
+
+    def is_pattern(self, repository: str, name: str) -> bool:
+        """Return whether stored rules are for a pattern. Releases before 0.5.0 took one for a name, and it stays so."""
+        return name in self._patterns.get(repository, ())
 
     def get(self, name: str, repository: str = ALL_REPOSITORIES) -> EnvironmentRules | None:
         """Return the rules with exactly this scope, or None if there are none. May raise BadValue."""
@@ -83,7 +94,8 @@ class EnvironmentStore:
                 f"the limit of {REPOSITORIES_MAX} repositories with rules has been reached",
                 "see: coterie environment list",
             )
-        self._write({**self._rules, repository: {**environments, name: rules}})
+        patterns = {repository: (*self._patterns.get(repository, ()), name)} if is_pattern_scope(repository) else {}
+        self._write({**self._rules, repository: {**environments, name: rules}}, {**self._patterns, **patterns})
         return repository, name
 
     def remove(self, name: str, repository: str = ALL_REPOSITORIES) -> None:
@@ -93,7 +105,7 @@ class EnvironmentStore:
         if environments.pop(name, None) is None:
             repository_suffix = f" in the repository {repository}" if repository else ""
             raise NotFound(f"the environment {name} has no rules{repository_suffix}", "see: coterie environment list")
-        self._write({**self._rules, repository: environments})
+        self._write({**self._rules, repository: environments}, self._patterns)
 
     def _normalize_repository(self, repository: str) -> str:
         """Normalize a repository name. Names that `list` returns are accepted unchanged."""
@@ -103,16 +115,22 @@ class EnvironmentStore:
             else normalize_repository_name(repository)
         )
 
-    def _write(self, rules_by_repository: Mapping[str, Rules]) -> None:
+    def _write(self, rules_by_repository: Mapping[str, Rules], patterns: _NamesByPattern) -> None:
         rules_by_repository = {
             repository: environments for repository, environments in rules_by_repository.items() if environments
+        }
+        patterns = {
+            pattern: [name for name in environments if name in patterns[pattern]]
+            for pattern, environments in rules_by_repository.items()
+            if pattern in patterns
         }
         document = {
             "format": FORMAT,
             "repositories": {name: serialize_rules(rules) for name, rules in rules_by_repository.items()},
+            **({"patterns": patterns} if patterns else {}),
         }
         write_file_durably(self._path, json.dumps(document, indent=1).encode())
-        self._rules = rules_by_repository
+        self._rules, self._patterns = rules_by_repository, patterns
         self.revision += 1
 
 
@@ -139,21 +157,26 @@ def validate_rules(name: str, rules: EnvironmentRules) -> str:
     return name
 
 
-def _read(path: Path) -> Mapping[str, Rules]:
+def _read(path: Path) -> tuple[Mapping[str, Rules], _NamesByPattern]:
     try:
         with translate_disk_errors(path):
             data = path.read_bytes()
     except FileNotFoundError:
-        return {}
+        return {}, {}
     try:
         fields = Fields(json.loads(data), "environments")
         require_known_format(path, fields.text("format"), FORMAT)
         if fields.text("format") != FORMAT:
             raise BadMessage("unsupported format")
-        return fields.mapping("repositories", REPOSITORIES_MAX + 1, _parse_environments)
+        patterns = fields.mapping("patterns", REPOSITORIES_MAX + 1, _parse_names)
+        return fields.mapping("repositories", REPOSITORIES_MAX + 1, _parse_environments), patterns
     except (ValueError, RecursionError, BadMessage):
         hint = "restore the file from a backup, or delete it and set the rules again"
         raise UserError(f"{path} is not a valid environment rules file", hint) from None
+
+
+def _parse_names(value: object) -> Sequence[str]:
+    return Fields({"names": value}, "patterns").strings("names", ENVIRONMENTS_MAX)
 
 
 def _parse_environments(value: object) -> Rules:

@@ -3,6 +3,7 @@
 Shared rules belong to an ID, which changes if a repository is recreated, moved, or watched and then added. Local
 secrets and those for all repositories would reach the new ID without the rules. The rules do not follow the name,
 because they would replace those for all repositories, and because another person may have taken the name.
+A repository that is renamed or transferred out of a pattern likewise keeps its secrets, but not the pattern's rules.
 """
 
 import shlex
@@ -11,6 +12,7 @@ from dataclasses import dataclass
 
 from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
+from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
@@ -25,7 +27,7 @@ class Namesakes:
         """Return whether a record's repository was removed from the coterie, or was recreated on its host."""
         repository = self.repositories.get(record.repository_id)
         if repository is None:
-            return bool(record.repository_id)
+            return bool(record.repository_id) and not record.pattern
         others = self.repositories if repository.state == "deleted" else ()
         return any(other.name == repository.name and not other.state for other in others)
 
@@ -40,12 +42,14 @@ class Namesakes:
         """Return the rules that close their environments in a repository, or for a run with the metadata `git`."""
         rules = [record for record in records if record.kind == "environment" and record.repository_id]
         own = {record.environment for record in rules if record.repository_id == repository_id}
-        return [
-            record
-            for record in rules
-            if record.environment not in own
-            and (self._shares_name(record, repository_id) or (git is not None and self._is_named_by(record, git)))
-        ]
+        return [item for item in rules if item.environment not in own and self._closes(item, repository_id, git)]
+
+    def _closes(self, rules: SharedRecord, repository_id: str, git: RunMetadata | None) -> bool:
+        if not rules.pattern:
+            return self._shares_name(rules, repository_id) or (git is not None and self._is_named_by(rules, git))
+        repository = self.repositories.get_last_known(repository_id)
+        names = (*(repository.former_names.split() if repository else ()), git.origin if git else "")
+        return not rules.selects(repository) and any(matches_pattern(rules.pattern, name) for name in names)
 
     def explain_closure(self, rules: SharedRecord, repository_id: str) -> tuple[str, str]:
         """Return why a run of a repository cannot use the environment of `rules`, and what an admin can do."""
@@ -58,11 +62,15 @@ class Namesakes:
             )
         else:
             fixes.append("add the repository, and set its rules")
-        if self.is_orphaned(rules):
+        if self.is_orphaned(rules) or rules.pattern:
             fixes.append(
                 f"drop the old ones with `coterie environment remove {name} --repository {shlex.quote(former)}`"
             )
         cause = f"its rules were set for {former} under another repository ID"
+        if rules.pattern:
+            cause = (
+                f"its rules were set for {former}, which matches only a former name or the origin of this repository"
+            )
         return f"the environment {rules.environment} is closed, because {cause}", f"an admin can {', or '.join(fixes)}"
 
     def _shares_name(self, rules: SharedRecord, repository_id: str) -> bool:

@@ -18,6 +18,8 @@ from coterie_protocols.workflow.secrets.shared_values import SharedRecord, decod
 NoteWriter = Callable[[str, Mapping[str, str]], Awaitable[None]]
 _AUTHOR_CHARS: Final = 8
 _VERSION_CHARS: Final = 16
+PATTERN_CHARS_MAX: Final = 160
+"""An index note also holds the pattern of a rules record."""
 
 log = structlog.get_logger(__name__)
 
@@ -44,6 +46,11 @@ class RecordNotes:
         """Return the IDs of the records that exist, but are invalid."""
         self.read_all()
         return {id_ for (id_, _), record in self._decoded.items() if record is None}
+
+    def list_rule_patterns(self) -> set[str]:
+        """Return the patterns that have rules, even if those are unreadable."""
+        slots = (note.text.partition(" ")[0] for note in self._replica.coterie.get_notes(self._index_topic).values())
+        return {slot[_AUTHOR_CHARS + len("v") + _VERSION_CHARS :] for slot in slots} - {""}
 
     def _decode(self, id_: str, index_note: str) -> SharedRecord | None:
         slot, _, checksum = index_note.partition(" ")
@@ -79,7 +86,7 @@ class RecordNotes:
         """
         author = self._replica.me[-_AUTHOR_CHARS:]
         if record.kind == "environment":
-            return f"{author}v{_compute_checksum(text)[:_VERSION_CHARS]}"
+            return f"{author}v{_compute_checksum(text)[:_VERSION_CHARS]}{record.pattern}"
         current = self._replica.coterie.get_notes(self._index_topic).get(record.id)
         return f"{author}b" if current and current.text.startswith(f"{author}a") else f"{author}a"
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 import structlog
 
@@ -12,9 +13,17 @@ from coterie_protocols.errors import TryLater
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules, Rules
 from coterie_protocols.workflow.authority.job_authority import JobAuthority, derive_authority
-from coterie_protocols.workflow.blobs.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
+from coterie_protocols.workflow.blobs.registration import (
+    BOUND_TO_PATTERN,
+    BOUND_TO_REPOSITORY,
+    PASSED_EXPLICITLY,
+    build_precedence_key,
+)
 from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, SecretUsage, list_unset_secrets
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
+from coterie_protocols.workflow.secrets.value_scopes import ALL_LEVEL, PATTERN_LEVEL, REPOSITORY_LEVEL, rank_scope
+
+_LEVELS: Final = {BOUND_TO_PATTERN: PATTERN_LEVEL, BOUND_TO_REPOSITORY: REPOSITORY_LEVEL}
 
 log = structlog.get_logger(__name__)
 
@@ -110,9 +119,10 @@ def _merge_rules(own: Rules, shared: Rules, request: SubmitRequest) -> Rules:
 def _filter_outranked(records: Iterable[SharedRecord], own: OwnValues, values: ScopedValues) -> Iterator[SharedRecord]:
     """Yield the records over which none of the submitter's `values` takes precedence."""
     for record in records:
-        precedence = own.precedence.get(build_precedence_key(record.kind, record.name))
-        is_less_specific = not record.repository_id and record.name in values.get(record.environment, {})
-        if precedence != PASSED_EXPLICITLY and not (precedence == BOUND_TO_REPOSITORY and is_less_specific):
+        precedence = own.precedence.get(build_precedence_key(record.kind, record.name), "")
+        is_less_specific = rank_scope(record.repository_id)[0] < _LEVELS.get(precedence, ALL_LEVEL)
+        is_outranked = is_less_specific and record.name in values.get(record.environment, {})
+        if precedence != PASSED_EXPLICITLY and not is_outranked:
             yield record
 
 

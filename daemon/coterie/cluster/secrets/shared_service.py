@@ -1,17 +1,27 @@
 """Lists and changes the shared secrets, variables and environment rules."""
 
+import re
 import secrets
 import shlex
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
 from coterie.actions.source.git.repository_names import normalize_repository_name
+from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT, describe_ignored_patterns
 from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
 from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin, is_known_as
 from coterie.cluster.secrets.environment_store import validate_rules
+from coterie.cluster.secrets.record_notes import PATTERN_CHARS_MAX
+from coterie.cluster.secrets.rule_coverage import (
+    SET_ALL_RULES_HINT,
+    LocalRules,
+    RuleCoverage,
+    combine_rules,
+    repeats_rules,
+)
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
 from coterie.cluster.secrets.value_store import ValueStore, ValueStores
@@ -35,22 +45,21 @@ from coterie_protocols.workflow.secrets.shared_values import (
     read_rules,
     seal_secret,
 )
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, selects_repository
 
 RECORDS_MAX: Final = 2_000
-_SET_ALL_RULES_HINT: Final = (
-    "see `coterie environment list`, then run `coterie environment set` with --shared and all rules that should apply"
-)
 ASK_ADMIN_HINT: Final = f"a shared secret needs shared rules: set them on an admin's machine; {LOST_ADMIN_HINT}"
 
-_LocalRules = EnvironmentRules | EnvironmentView
+
+ScopedView = TypeVar("ScopedView", ValueView, EnvironmentView)
 
 
 @dataclass(slots=True)
 class SharedValueService:
     """Changes the shared values through `peer`. A shared value replaces the one in `local` that has the same scope.
 
-    A repository can be given in any form that `normalize_repository_name` accepts, or as ALL_REPOSITORIES. Every change
-    is durable when the call returns, and may raise UserError.
+    A repository or a pattern can be given in any form that `normalize_repository_name` accepts, or as ALL_REPOSITORIES.
+    Every change is durable when the call returns, and may raise UserError.
     """
 
     node: Node
@@ -61,10 +70,33 @@ class SharedValueService:
     """Returns the names whose local rules apply to a directory that this machine watches, given its ID."""
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
+    @property
+    def _coverage(self) -> RuleCoverage:
+        return RuleCoverage(self.node.coterie.repositories)
+
     def is_shared_by_default(self, repository: str) -> bool:
-        """Return whether new values for a repository are shared, which they are if it was added."""
-        recorded = self._find_repository(repository)
-        return recorded is not None and recorded.mode == "added"
+        """Return whether new values for a scope are shared, which they are if it selects an added repository."""
+        scope, repositories = self._get_scope(repository), self.node.coterie.repositories
+        return any(
+            item.mode == "added" and (item.id == scope or selects_repository(scope, item)) for item in repositories
+        )
+
+    def add_matches(self, views: Iterable[ScopedView]) -> tuple[ScopedView, ...]:
+        """Return local or shared entries with the names of the repositories that their patterns select."""
+        repositories, completed = list(self.node.coterie.repositories), list[ScopedView]()
+        for view in views:
+            private_only = isinstance(view, ValueView) and view.value is None and not view.includes_public
+            candidates = repositories if view.is_pattern else ()
+            matches = (
+                item for item in candidates if selects_repository(view.repository, item, private_only=private_only)
+            )
+            completed.append(replace(view, matches=tuple(item.name for item in matches)))
+        return tuple(completed)
+
+    def find_rules(self, repository: str, name: str) -> SharedRecord | None:
+        """Return the shared rules of an environment that apply to a repository, or to all of a wider scope."""
+        rules = self._list_records("environment")
+        return self._coverage.find_effective(rules, validate_environment(name), self._get_scope(repository))
 
     def has(self, kind: SharedKind, repository: str, environment: str, name: str = "") -> bool:
         """Return whether a value is shared. `name` is empty for the rules of an environment."""
@@ -100,9 +132,12 @@ class SharedValueService:
             for rules in () if repository.state else self.store.namesakes.find_closing_rules(records, repository.id):
                 yield repository, rules
 
-    async def set_value(self, kind: ValueKind, repository: str, environment: str, name: str, value: str) -> ValueView:
-        """Add or replace a shared secret or variable."""
+    async def set_value(
+        self, kind: ValueKind, repository: str, environment: str, name: str, value: str, public: bool = False
+    ) -> ValueView:
+        """Add or replace a shared secret or variable. With `public`, a pattern's secret skips no repository."""
         record = self._create_record(kind, repository, validate_environment(environment), validate_name(name))
+        record = replace(record, includes_public=public)
         validate_value(record.name, value)
         if not _is_encodable(value):
             raise BadValue(f"the value of {record.name} is not valid UTF-8", "encode it as base64")
@@ -124,13 +159,13 @@ class SharedValueService:
 
     async def share_value(self, kind: ValueKind, repository: str, environment: str, name: str) -> ValueView:
         """Turn a secret or variable that is stored on this machine into a shared one."""
-        value = self._get_local_store(kind).get(name, environment, repository)
-        if value is None:
+        entry = self._get_local_store(kind).get_entry(name, environment, repository)
+        if entry is None:
             raise NotFound(
                 f"this machine stores no {kind} {validate_name(name)} with that environment and repository",
                 f"see: coterie {kind} list",
             )
-        return await self.set_value(kind, repository, environment, name, value)
+        return await self.set_value(kind, repository, environment, name, entry.value, entry.includes_public)
 
     async def set_environment(self, environment: EnvironmentView) -> EnvironmentView:
         """Replace the shared rules of an environment. Approvers may be given by name."""
@@ -156,25 +191,25 @@ class SharedValueService:
                 f"this machine stores no rules for the environment {validate_environment(name)} with that repository",
                 "see: coterie environment list",
             )
-        records = (self._find_record("environment", scope, name, "") for scope in (repository, ALL_REPOSITORIES))
-        if (record := next(filter(None, records), None)) and self.node.local.may("admin"):
-            rules = _combine_rules(name, read_rules(record), rules)
-        if repository == ALL_REPOSITORIES and self.node.local.may("admin"):
-            self._require_repeated(validate_environment(name))
-        return rules
+        if not self.node.local.may("admin"):
+            return rules
+        record = self.find_rules(repository, name)
+        combined = combine_rules(name, read_rules(record), rules) if record else rules
+        self._require_repeated(self._get_scope(repository), validate_environment(name), rules)
+        return combined
 
-    def _require_repeated(self, name: str) -> None:
-        """Raise UserError if a repository's shared rules would replace the local ones for all with weaker ones."""
-        local = self.local.environments
+    def _require_repeated(self, scope: str, name: str, rules: EnvironmentRules) -> None:
+        """Raise UserError if the shared rules of a narrower scope would replace the local `rules` with weaker ones."""
         for record in self._list_records("environment"):
-            if record.environment != name or not record.repository_id:
+            is_narrower = record.repository_id != scope and self._coverage.contains(scope, record.repository_id)
+            if record.environment != name or not is_narrower:
                 continue
-            repository, rules = self._get_repository_name(record), local.get(name, ALL_REPOSITORIES)
-            if rules and local.get(name, repository) is None and not _covers(read_rules(record), rules):
+            repository = self._get_repository_name(record)
+            if self.local.environments.get(name, repository) is None and not repeats_rules(read_rules(record), rules):
                 raise UserError(
-                    f"the shared rules of the environment {name} in {repository} would replace the local rules for all "
-                    "repositories, but allow more",
-                    f"{_SET_ALL_RULES_HINT}, with --repository {shlex.quote(repository)}",
+                    f"the shared rules of the environment {name} in {repository} would replace the local rules for "
+                    f"{scope or 'all repositories'}, but allow more",
+                    f"{SET_ALL_RULES_HINT}, with --repository {shlex.quote(repository)}",
                 )
 
     def _create_rules_record(self, repository: str, name: str, rules: EnvironmentRules) -> SharedRecord:
@@ -230,6 +265,8 @@ class SharedValueService:
         record = SharedRecord(kind, "", environment, name, updated_ms=self.wall_ms())
         if repository == ALL_REPOSITORIES:
             return record
+        if is_pattern_scope(scope := self._get_scope(repository)):
+            return self._check_pattern(replace(record, repository_id=scope, repository_name=scope))
         recorded = self._find_repository(repository)
         if recorded is None:
             raise NotFound(
@@ -238,6 +275,15 @@ class SharedValueService:
                 "`coterie repository add`, or omit --repository to share with all repositories",
             )
         return replace(record, repository_id=recorded.id, repository_name=recorded.bound_name)
+
+    def _check_pattern(self, record: SharedRecord) -> SharedRecord:
+        """Raise UserError if a pattern is invalid, or if a member would ignore a new record for it."""
+        if not re.fullmatch(f"[!-~]{{1,{PATTERN_CHARS_MAX}}}", record.pattern):
+            hint = f"use at most {PATTERN_CHARS_MAX} ASCII characters, without spaces"
+            raise BadValue(f"invalid pattern {record.pattern[:80]!r}", hint)
+        for problem in () if record.id in self.store.records.read_all() else describe_ignored_patterns(self.node):
+            raise UserError(problem, f"name each repository, or {OLDER_MEMBERS_HINT}")
+        return record
 
     def _require_admin(self, kind: SharedKind) -> None:
         if not self.node.local.may("admin"):
@@ -255,7 +301,7 @@ class SharedValueService:
         """
         shared, scope = self._list_records("secret"), self._get_scope(repository)
         rules = () if self.node.local.may("admin") else self._list_records("environment")
-        return any(_is_unguarded(secret, validate_environment(name), scope, rules) for secret in shared)
+        return any(self._coverage.is_unguarded(secret, validate_environment(name), scope, rules) for secret in shared)
 
     def require_local_rules_allowed(self, repository: str, name: str, local: EnvironmentView | None = None) -> None:
         """Raise UserError if the `local` rules would seem to protect a shared secret that has no such shared rules."""
@@ -263,11 +309,11 @@ class SharedValueService:
         rules, required = self._list_records("environment"), self._select_required(local)
         shared = self._list_records("secret")
         for secret in shared:
-            if _is_unguarded(secret, name, scope, rules, required):
+            if self._coverage.is_unguarded(secret, name, scope, rules, required):
                 raise UserError(
                     f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
                     "it on other machines",
-                    _SET_ALL_RULES_HINT if self.node.local.may("admin") else ASK_ADMIN_HINT,
+                    SET_ALL_RULES_HINT if self.node.local.may("admin") else ASK_ADMIN_HINT,
                 )
         directory = normalize_repository_name(repository) if repository else ""
         if local is not None and (origin := self._find_unguarded_origin(directory, name, local, shared, rules)):
@@ -277,7 +323,7 @@ class SharedValueService:
         self,
         directory: str,
         name: str,
-        local: _LocalRules,
+        local: LocalRules,
         shared: Sequence[SharedRecord],
         rules: Sequence[SharedRecord],
     ) -> Repository | None:
@@ -286,7 +332,7 @@ class SharedValueService:
 
         def is_exposed(repository: Repository, is_origin: bool) -> bool:
             required = self._select_required(local) if is_origin else None
-            return any(_is_unguarded(secret, name, repository.id, rules, required) for secret in shared)
+            return any(self._coverage.is_unguarded(secret, name, repository.id, rules, required) for secret in shared)
 
         removed = list(self._iter_removed(shared))
         for item in (*(item for item in repositories if not item.is_shared), *removed):
@@ -322,13 +368,15 @@ class SharedValueService:
         found: list[tuple[str, str]] = []
         for repository, name, local in self.local.environments.list():
             recorded = find((repository,), me) if repository else None
-            scope = recorded.id if recorded else None if repository else ""
-            is_unguarded = any(_is_unguarded(item, name, scope, rules, self._select_required(local)) for item in shared)
+            scope = recorded.id if recorded else repository
+            is_unguarded = any(
+                self._coverage.is_unguarded(item, name, scope, rules, self._select_required(local)) for item in shared
+            )
             if is_unguarded or self._find_unguarded_origin(repository, name, local, shared, rules):
                 found.append((repository, name))
         return found
 
-    def _select_required(self, local: _LocalRules | None) -> _LocalRules | None:
+    def _select_required(self, local: LocalRules | None) -> LocalRules | None:
         """Return the rules that the shared ones must repeat. Only an admin can share theirs, so any do for others."""
         return local if self.node.local.may("admin") else None
 
@@ -346,10 +394,10 @@ class SharedValueService:
                 f"share them first, or remove them: {_format_share_command(repository, name)}",
             )
 
-    def _get_scope(self, repository: str) -> str | None:
-        """Return the `repository_id` of a repository's records, or None if it cannot have any."""
+    def _get_scope(self, repository: str) -> str:
+        """Return the `repository_id` of a scope's records, or the name of a repository that cannot have any."""
         recorded = self._find_repository(repository)
-        return recorded.id if recorded else "" if repository == ALL_REPOSITORIES else None
+        return recorded.id if recorded else repository and normalize_repository_name(repository)
 
     def _find_repository(self, text: str) -> Repository | None:
         if text == ALL_REPOSITORIES:
@@ -403,67 +451,20 @@ class SharedValueService:
         visible_value = record.content if record.kind == "variable" else None
         updated_at, repository = format_rfc3339(record.updated_ms), self._get_repository_name(record)
         view = ValueView(record.name, record.environment, updated_at, visible_value, repository)
+        view = replace(view, is_pattern=bool(record.pattern), includes_public=record.includes_public)
         return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
 
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
         scope = self._get_repository_name(record), record.environment
-        view = build_environment_view(self.node, *scope, read_rules(record), is_shared=True)
+        view = build_environment_view(
+            self.node, *scope, read_rules(record), is_shared=True, is_pattern=bool(record.pattern)
+        )
         return replace(view, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 
 def _format_share_command(repository: str, name: str) -> str:
     """Return the command that shares the local rules of an environment."""
     return shlex.join(("coterie", "environment", "share", name, *(("--repository", repository) if repository else ())))
-
-
-def _covers(shared: EnvironmentRules, local: _LocalRules) -> bool:
-    """Return whether `shared` certainly denies everything that `local` denies."""
-    return (
-        (not (local.branches or local.tags) or _has_same_refs(shared, local))
-        and (not local.approvers or (bool(shared.approvers) and set(shared.approvers) <= set(local.approvers)))
-        and shared.prevent_self_review >= local.prevent_self_review
-        and not (local.protected and shared.protected is False)
-    )
-
-
-def _has_same_refs(shared: EnvironmentRules, local: _LocalRules) -> bool:
-    return (shared.branches, shared.tags) == (local.branches, local.tags)
-
-
-def _combine_rules(name: str, shared: EnvironmentRules, local: EnvironmentRules) -> EnvironmentRules:
-    """Return rules with the restrictions of both. Raise UserError if they have different rules of one kind."""
-    if (shared.restricts_refs and local.restricts_refs and not _has_same_refs(shared, local)) or (
-        shared.approvers and local.approvers and set(shared.approvers) != set(local.approvers)
-    ):
-        raise UserError(f"the local and the shared rules of the environment {name} differ", _SET_ALL_RULES_HINT)
-    refs = local if local.restricts_refs else shared
-    protected = shared.protected if local.protected is None else local.protected
-    prevent_self_review = local.prevent_self_review or shared.prevent_self_review
-    return EnvironmentRules(
-        refs.branches, refs.tags, local.approvers or shared.approvers, protected, prevent_self_review
-    )
-
-
-def _is_unguarded(
-    secret: SharedRecord,
-    environment: str,
-    scope: str | None,
-    rules: Iterable[SharedRecord],
-    required: _LocalRules | None = None,
-) -> bool:
-    """Return whether some repository in `scope` gets a secret of `environment` without the `required` rules, or any.
-
-    `scope` is None for a repository that is not recorded. Once it is added, it gets the secrets for all repositories.
-    """
-    repositories = {secret.repository_id, scope} - {""}
-    if secret.environment != environment or len(repositories) > 1:
-        return False
-    shared: dict[str | None, SharedRecord] = {
-        rule.repository_id: rule for rule in rules if rule.environment == environment
-    }
-    # The rules of a repository replace those for all repositories.
-    effective = (shared.get(repository) or shared.get("") for repository in repositories or ("", *shared))
-    return any(rule is None or (required is not None and not _covers(read_rules(rule), required)) for rule in effective)
 
 
 def _is_encodable(text: str) -> bool:

@@ -23,6 +23,7 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.policy import Policy, may_run_repository
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
+from coterie_protocols.sync.messages import PATTERNS_VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, parse_recipients_untrusted
 from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage
@@ -33,6 +34,7 @@ from coterie_protocols.workflow.secrets.shared_values import (
     reseal_secret,
     select_records,
 )
+from coterie_protocols.workflow.secrets.value_scopes import rank_scope, selects_repository
 
 TAKEOVER_S: Final = 2.0
 """A member re-encrypts only if nobody has for this long, times the number of online members that should go first."""
@@ -59,12 +61,9 @@ class SharedStore:
         return Namesakes(self._replica.coterie.repositories)
 
     def select(self, used: SecretUsage, git: RunMetadata, provenance: Provenance | None) -> SharedSelection:
-        """Return the records that apply to a run. A removed repository keeps only its rules."""
+        """Return the records that apply to a run."""
         records, namesakes = self.records.read_all().values(), self.namesakes
         repository_id = provenance.repository_id if provenance else ""
-        # Any submitter can claim the ID of a removed repository, whose environments are no longer protected by default.
-        own = (item for item in records if item.repository_id in ("", repository_id))
-        applicable = (item for item in own if item.kind == "environment" or not namesakes.is_orphaned(item))
         closed = {
             rules.environment: "; ".join(namesakes.explain_closure(rules, repository_id))
             for rules in namesakes.find_closing_rules(records, repository_id, git)
@@ -73,14 +72,30 @@ class SharedStore:
         names = used.environments | {item.environment for item in records if ALL in used.environments}
         for rules in self.find_unreadable_rules(repository_id, names):
             closed[rules.environment] = "; ".join(self.explain_unreadable(rules))
-        return replace(select_records(applicable, used, provenance), closed=closed)
+        return replace(select_records(self.iter_applicable(repository_id), used), closed=closed)
+
+    def iter_applicable(self, repository_id: str) -> Iterator[SharedRecord]:
+        """Yield the records of all scopes that include a repository. A removed repository keeps only its rules."""
+        repositories, namesakes = self._replica.coterie.repositories, self.namesakes
+        # Any submitter can claim the ID of a removed repository, whose environments are no longer protected by default.
+        recorded, last_known = repositories.get(repository_id), repositories.get_last_known(repository_id)
+        for item in self.records.read_all().values():
+            is_rules = item.kind == "environment"
+            if item.pattern:
+                if item.selects(last_known if is_rules else recorded):
+                    yield item
+            elif item.repository_id in ("", repository_id) and (is_rules or not namesakes.is_orphaned(item)):
+                yield item
 
     def find_unreadable_rules(self, repository_id: str, environments: Iterable[str]) -> Iterator[SharedRecord]:
         """Yield an empty record for each environment whose rules are invalid. They must not pass for absent ones."""
         if unreadable := self.records.list_unreadable():
             existing = unreadable.union(self.records.read_all())
+            repository = self._replica.coterie.repositories.get_last_known(repository_id)
+            patterns = (item for item in self.records.list_rule_patterns() if selects_repository(item, repository))
+            scopes = sorted((repository_id, *patterns, ""), key=rank_scope, reverse=True)
             for name in sorted(environments):
-                candidates = (SharedRecord("environment", scope, name, "") for scope in (repository_id, ""))
+                candidates = (SharedRecord("environment", scope, name, "") for scope in scopes)
                 effective = next((rules for rules in candidates if rules.id in existing), None)
                 if effective is not None and effective.id in unreadable:
                     yield effective
@@ -90,6 +105,8 @@ class SharedStore:
         command = ["coterie", "environment", "set", rules.environment, "--shared"]
         if repository := self._replica.coterie.repositories.get_last_known(rules.repository_id):
             command += "--repository", repository.name if repository.is_shared else repository.id
+        elif rules.pattern:
+            command += "--repository", rules.pattern
         problem = f"the environment {rules.environment} is closed, because its shared rules are unreadable"
         return problem, f"an admin can run `{shlex.join(command)}` with its rules"
 
@@ -117,11 +134,19 @@ class SharedStore:
 
     def _list_repository_names(self, record: SharedRecord) -> tuple[str, ...]:
         """Return the names under which policies see the runs of a secret's repository."""
-        repository = self._replica.coterie.repositories.get(record.repository_id)
+        repositories = self._replica.coterie.repositories
+        # An older member takes a pattern for a name. If the readers differed, each would undo the other's copies.
+        if record.pattern and not self._has_older_pollers():
+            return record.pattern, *(item.name.lower() for item in repositories if record.selects(item))
+        repository = repositories.get(record.repository_id)
         if repository is None:
             return (record.repository_name,) if record.repository_id else ()
         is_directory = repository.host_type == "directory"
         return repository.name.lower(), *((repository.full_name.lower(),) if is_directory else ())
+
+    def _has_older_pollers(self) -> bool:
+        older = self._replica.members.find_older_than(PATTERNS_VERSION)
+        return any(map(self._replica.coterie.repositories.is_poller, older))
 
     def decrypt(self, record: SharedRecord) -> str | None:
         """Return the value of a secret, or None if it is not encrypted for this machine."""
@@ -180,7 +205,8 @@ class SharedStore:
         """Return a value that changes whenever the readers of a secret may have changed."""
         members = self._replica.members
         roles = members.find_with_role("admin"), members.find_with_role("work")
-        return roles, self._get_policies(online_only=True), list(self._replica.coterie.repositories)
+        repositories = list(self._replica.coterie.repositories)
+        return roles, self._get_policies(online_only=True), repositories, self._has_older_pollers()
 
     async def _reseal_outdated(self, node: Node) -> None:
         me, is_poller = self._replica.me, self._replica.coterie.repositories.is_poller

@@ -24,10 +24,15 @@ ALL_REPOSITORIES: Final = ""
 
 @dataclass(frozen=True, slots=True)
 class StoredValue:
-    """A value and the time of its last update."""
+    """A value and the time of its last update.
+
+    Releases before 0.5.0 accepted a pattern as a name that matched nothing. Those values lack `is_pattern`.
+    """
 
     value: str
     updated_ms: int
+    is_pattern: bool = False
+    includes_public: bool = False
 
 
 ValuesByEnvironment = Mapping[str, Mapping[str, StoredValue]]
@@ -55,9 +60,14 @@ def to_document(kind: ValueKind, stored: Mapping[str, ValuesByEnvironment]) -> M
 
 def _serialize_environments(environments: ValuesByEnvironment) -> Mapping[str, object]:
     return {
-        environment: {name: {"value": entry.value, "updated": entry.updated_ms} for name, entry in values.items()}
+        environment: {name: _serialize_value(entry) for name, entry in values.items()}
         for environment, values in environments.items()
     }
+
+
+def _serialize_value(entry: StoredValue) -> Mapping[str, object]:
+    flags = {"pattern": True, "public": entry.includes_public} if entry.is_pattern else {}
+    return {"value": entry.value, "updated": entry.updated_ms, **flags}
 
 
 def read_values(path: Path, kind: ValueKind) -> Mapping[str, ValuesByEnvironment]:
@@ -89,4 +99,5 @@ def _parse_values(value: object) -> Mapping[str, StoredValue]:
 
 def _parse_value(value: object) -> StoredValue:
     fields = Fields(value, "value")
-    return StoredValue(fields.text("value", VALUE_BYTES_MAX), fields.integer("updated", 0, MS_MAX))
+    flags = (fields.has(name) and fields.flag(name) for name in ("pattern", "public"))
+    return StoredValue(fields.text("value", VALUE_BYTES_MAX), fields.integer("updated", 0, MS_MAX), *flags)

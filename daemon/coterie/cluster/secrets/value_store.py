@@ -5,8 +5,8 @@ Values leave the machine only with runs that are submitted here, and only if the
 
 import json
 import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from coterie.actions.source.git.repository_names import normalize_repository_name
@@ -28,6 +28,7 @@ from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, seal
 from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, SecretUsage
 from coterie_protocols.workflow.secrets.secret_validation import (
@@ -36,6 +37,7 @@ from coterie_protocols.workflow.secrets.secret_validation import (
     validate_name,
     validate_value,
 )
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, rank_scope, selects_repository
 
 
 class ValueStore:
@@ -62,35 +64,53 @@ class ValueStore:
             for name in sorted(values)
         )
 
-    def get_values(self, repositories: Iterable[str] = ()) -> ScopedValues:
+    def get_values(self, repositories: Iterable[str] = (), recorded: Repository | None = None) -> ScopedValues:
         """Return the values by environment for a repository, whose alternative names are `repositories`.
 
-        Repository values override the values for all repositories, and later names override earlier ones.
+        Later names override earlier ones, then the patterns that select its record, then the values for all.
         """
         merged: dict[str, dict[str, str]] = {}
-        for repository in (ALL_REPOSITORIES, *repositories):
-            for environment, values in self._stored.get(repository, NO_VALUES).items():
-                merged.setdefault(environment, {}).update({name: entry.value for name, entry in values.items()})
+        for _, environment, name, value in self._iter_applicable(repositories, recorded):
+            merged.setdefault(environment, {})[name] = value
         return merged
+
+    def get_scopes(self, repositories: Iterable[str], recorded: Repository | None) -> Mapping[str, str]:
+        """Return the most specific scope of each name in `get_values`."""
+        return {name: scope for scope, _, name, _ in self._iter_applicable(repositories, recorded)}
+
+    def _iter_applicable(
+        self, repositories: Iterable[str], recorded: Repository | None
+    ) -> Iterator[tuple[str, str, str, str]]:
+        """Yield the scope, environment, name and value of a repository's entries, least specific first."""
+        patterns = sorted(filter(is_pattern_scope, self._stored), key=rank_scope)
+        for scope in (ALL_REPOSITORIES, *patterns, *repositories):
+            for environment, values in self._stored.get(scope, NO_VALUES).items():
+                for name, entry in values.items():
+                    private_only = self._kind == "secret" and not entry.includes_public
+                    if scope not in patterns or (
+                        entry.is_pattern and selects_repository(scope, recorded, private_only=private_only)
+                    ):
+                        yield scope, environment, name, entry.value
 
     def get(self, name: str, environment: str, repository: str = ALL_REPOSITORIES) -> str | None:
         """Return the value with exactly this scope, or None if there is none. May raise BadValue."""
-        environments = self._stored.get(self._normalize_repository(repository), NO_VALUES)
-        entry = environments.get(validate_environment(environment), {}).get(validate_name(name))
+        entry = self.get_entry(name, environment, repository)
         return None if entry is None else entry.value
 
-    def get_repository_scoped_names(self, repositories: Collection[str] | None = None) -> frozenset[str]:
-        """Return the names that have a repository-scoped value in one of `repositories`, by default in any."""
-        repository_scoped = (
-            environments
-            for repository, environments in self._stored.items()
-            if repository != ALL_REPOSITORIES and (repositories is None or repository in repositories)
-        )
+    def get_entry(self, name: str, environment: str, repository: str) -> StoredValue | None:
+        environments = self._stored.get(self._normalize_repository(repository), NO_VALUES)
+        return environments.get(validate_environment(environment), {}).get(validate_name(name))
+
+    def get_repository_scoped_names(self) -> frozenset[str]:
+        """Return the names that have a value for some repository or pattern."""
+        repository_scoped = (environments for scope, environments in self._stored.items() if scope != ALL_REPOSITORIES)
         return frozenset(
             name for environments in repository_scoped for values in environments.values() for name in values
         )
 
-    def set(self, name: str, environment: str, value: str, repository: str = ALL_REPOSITORIES) -> ValueView:
+    def set(
+        self, name: str, environment: str, value: str, repository: str = ALL_REPOSITORIES, public: bool = False
+    ) -> ValueView:
         """Add or replace a value. May raise BadValue or DiskFailed, whose messages never include the value."""
         name, environment, repository = (
             validate_name(name),
@@ -100,7 +120,7 @@ class ValueStore:
         environments = self._stored.get(repository, NO_VALUES)
         values = environments.get(environment, {})
         self._check_limits(name, values, environment, environments, repository)
-        entry = StoredValue(validate_value(name, value), self._wall_ms())
+        entry = StoredValue(validate_value(name, value), self._wall_ms(), is_pattern_scope(repository), public)
         self._write({**self._stored, repository: {**environments, environment: {**values, name: entry}}})
         return self._build_view(repository, environment, name)
 
@@ -144,7 +164,8 @@ class ValueStore:
     def _build_view(self, repository: str, environment: str, name: str) -> ValueView:
         entry = self._stored[repository][environment][name]
         visible_value = entry.value if self._kind == "variable" else None
-        return ValueView(name, environment, format_rfc3339(entry.updated_ms), visible_value, repository)
+        view = ValueView(name, environment, format_rfc3339(entry.updated_ms), visible_value, repository)
+        return replace(view, is_pattern=entry.is_pattern, includes_public=entry.includes_public)
 
     def _write(self, stored: Mapping[str, ValuesByEnvironment]) -> None:
         non_empty = {

@@ -7,7 +7,6 @@ from typing import Any
 from urllib.parse import quote
 
 from coterie.cluster.secrets.shared_service import SharedValueService
-from coterie.cluster.secrets.value_file import ALL_REPOSITORIES
 from coterie.cluster.views import EnvironmentView
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, is_denied
@@ -15,7 +14,7 @@ from coterie.forge.hosts import Host
 from coterie.forge.permissions import parse_person
 from coterie_protocols.clock.people import format_team_approver, name_forge_approver
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.secrets.secret_validation import BadValue
+from coterie_protocols.workflow.secrets.secret_validation import BadValue, validate_environment
 
 
 @dataclass(slots=True)
@@ -103,8 +102,8 @@ class Importer:
         name, policy = environment["name"], environment.get("deployment_branch_policy") or {}
         if self.sharing.has("environment", self.repository.name, name) or not (policy or environment["rules"]):
             return
-        local = (self.sharing.local.environments.get(name, scope) for scope in (self.repository.name, ALL_REPOSITORIES))
-        if any(rules is not None for rules in local) or self.sharing.has("environment", ALL_REPOSITORIES, name):
+        local = self.sharing.local.environments.get_rules((self.repository.name,))
+        if validate_environment(name) in local or self.sharing.find_rules(self.repository.name, name):
             self.conflicts.add(name.lower())
             return
         refs: list[tuple[str, str]] = []

@@ -164,11 +164,10 @@ class MigrationService:
 
     def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:
         """Return the unset secrets of `files`, or else of all workflows that can move."""
-        values = (item for item in self.sharing.list_values("secret") if item.repository in ("", state.repository.name))
         known = {
             (item.name, item.environment)
-            for item in values
-            if item.environment != DEPENDABOT_SCOPE and not item.is_orphaned
+            for item in self.sharing.store.iter_applicable(state.repository.id)
+            if item.kind == "secret" and item.environment != DEPENDABOT_SCOPE
         }
         built_in = {ALL, *RUNNER_DEBUG_NAMES, *list_token_names(state.repository.host_type)}
 

@@ -17,6 +17,7 @@ from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.authority.approval import SELF_REVIEW_DENIED, Gate, is_fork_request, may_decide
+from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.authority.environments import is_self_review
 
@@ -115,7 +116,8 @@ class PersonActions:
             return tuple(approvers)
         records = [item for item in node.coterie.repositories if item.api_url and not item.state]
         if repository:
-            records = [item for item in records if item.name == normalize_repository_name(repository)]
+            scope = normalize_repository_name(repository)
+            records = [item for item in records if item.name == scope or matches_pattern(scope, item.name)]
         is_unambiguous = len({item.server_url for item in records}) == 1
         for record in records if is_unambiguous else ():
             if found := await self._connect(record.id):

@@ -26,7 +26,7 @@ def list_rename_problems(
     for former in repository.former_names.lower().split():
         if former in in_use:
             continue
-        if former in bound_names:
+        if any(matches_pattern(scope, former) and not matches_pattern(scope, name) for scope in bound_names):
             yield (
                 f"this machine has local secrets, variables or environment rules for the former name {former}, which "
                 f"no longer apply; set them again with `--repository {name}`, and remove the old ones"

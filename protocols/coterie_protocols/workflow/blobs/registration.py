@@ -31,6 +31,7 @@ PRIORITY_MAX: Final = 1_000.0
 PRECEDENCE_ENTRIES_MAX: Final = 100_000
 PASSED_EXPLICITLY: Final = "explicit"
 BOUND_TO_REPOSITORY: Final = "repository"
+BOUND_TO_PATTERN: Final = "pattern"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ class RegisteredWorkflow:
 
     `precedence` marks the values that shared values do not simply replace, by the key from `build_precedence_key`. A
     value that was PASSED_EXPLICITLY is never replaced. One that is BOUND_TO_REPOSITORY is replaced only by a value that
-    is shared for that repository.
+    is shared for that repository, and one that is BOUND_TO_PATTERN also by one for a pattern.
     """
 
     file: str

@@ -11,10 +11,10 @@ from dataclasses import asdict, dataclass, field
 from typing import Final, Literal, cast
 
 from coterie_protocols.clock.ops import MS_MAX
-from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.authority.environment_rules import (
     EnvironmentRules,
     Rules,
@@ -29,6 +29,7 @@ from coterie_protocols.workflow.secrets.sealed_secrets import (
 )
 from coterie_protocols.workflow.secrets.secret_usage import ALL, RUNNER_DEBUG_NAMES, SecretUsage
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, rank_scope, selects_repository
 
 SharedKind = Literal["secret", "variable", "environment"]
 _KINDS: Final = frozenset({"secret", "variable", "environment"})
@@ -42,8 +43,8 @@ _NAME_CHARS_MAX: Final = 4096
 class SharedRecord:
     """A shared secret, a shared variable, or the shared rules of `environment`, in which case `name` is empty.
 
-    An empty `repository_id` means all repositories. `content` is the sealed secret, the variable's value, or the rules
-    as JSON. `digest` is a salted hash of a secret, against which re-encrypted copies are verified.
+    `repository_id` can also be a pattern, or empty for all repositories. `content` is the sealed secret, the variable's
+    value, or the rules as JSON. `digest` is a salted hash of a secret, against which re-encrypted copies are verified.
     """
 
     kind: SharedKind
@@ -55,6 +56,18 @@ class SharedRecord:
     repository_name: str = ""
     """The repository's name when the record was written, which is shown if the repository is no longer recorded."""
     updated_ms: int = 0
+    includes_public: bool = False
+    """Whether a pattern's secret also applies to repositories that are not known to be private."""
+
+    @property
+    def pattern(self) -> str:
+        """The pattern of its repositories, or "" if it has none."""
+        return self.repository_id if is_pattern_scope(self.repository_id) else ""
+
+    def selects(self, repository: Repository | None) -> bool:
+        """Return whether it applies to a recorded repository through its pattern."""
+        private_only = self.kind == "secret" and not self.includes_public
+        return selects_repository(self.pattern, repository, private_only=private_only)
 
     @property
     def job_environment(self) -> str:
@@ -84,6 +97,7 @@ def decode_record_untrusted(text: str) -> SharedRecord:
         digest=fields.text("digest"),
         repository_name=fields.text("repository_name", _NAME_CHARS_MAX),
         updated_ms=fields.integer("updated_ms", 0, MS_MAX),
+        includes_public=fields.has("includes_public") and fields.flag("includes_public"),
     )
     if record.kind == "environment":
         read_rules(record)
@@ -141,7 +155,7 @@ def _compute_digest(plaintext: Mapping[str, str]) -> str:
 class SharedSelection:
     """The shared records that apply to a run.
 
-    `repository_rules` names the environments whose rules were set for the run's repository only. `closed` has the
+    `repository_rules` names the environments whose rules were not set for all repositories. `closed` has the
     reason for each environment that the repository cannot use until it has rules of its own.
     """
 
@@ -152,15 +166,11 @@ class SharedSelection:
     closed: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-def select_records(
-    records: Iterable[SharedRecord], used: SecretUsage, provenance: Provenance | None
-) -> SharedSelection:
-    """Return the records that a run references. A repository's record replaces the one for all repositories."""
-    repository_id = provenance.repository_id if provenance else ""
-    applicable = (record for record in records if record.repository_id in ("", repository_id))
+def select_records(applicable: Iterable[SharedRecord], used: SecretUsage) -> SharedSelection:
+    """Return those of its repository's records that a run references. The most specific scope wins."""
     effective = {
         (record.kind, record.environment, record.name): record
-        for record in sorted(applicable, key=lambda record: record.repository_id)
+        for record in sorted(applicable, key=lambda record: rank_scope(record.repository_id))
         if _is_referenced(record, used)
     }.values()
     secrets = tuple(record for record in effective if record.kind == "secret")

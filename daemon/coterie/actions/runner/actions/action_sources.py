@@ -308,7 +308,10 @@ class ActionSources:
         )
         if is_denied and self.is_trusted and self.find_shared and self._is_owners(action):
             command = f"coterie repository add {self.forge_url}/{action.repository} --share-workflows"
-            return error_class(f"{message}. If it is private, let its owner's private repositories use it: {command}")
+            return error_class(
+                f"Unable to resolve action `{action}`. It is private or does not exist. To let its owner's private "
+                f"repositories use it, run: {command}"
+            )
         hint = f"{_CREDENTIALS_HINT}. " if is_denied and self.is_trusted and not self.uses_credentials else ""
         if _UNTRUSTED_CERTIFICATE.search(message):
             hint = f"{_CERTIFICATE_HINT}. "
