@@ -216,10 +216,9 @@ async def test_a_member_leaves_reencryption_to_a_slow_one_that_precedes_it(
         peer = member.harness.service.peer
         await trio.sleep(5)  # until it may write
         for record in member.store.records.read_all().values():  # what `first` would write, at its pace
-            for _ in range(6):  # often enough to stay online, whenever the member checks
-                for number in (first, NEWCOMER):
-                    member.receive_announcement(number, ALLOW_ALL)
-                await trio.sleep(TAKEOVER_S / 8)
+            for number in (first, NEWCOMER):
+                member.receive_announcement(number, ALLOW_ALL)
+            await trio.sleep(TAKEOVER_S * 3 / 4)
             assert NEWCOMER not in member.list_recipients(record.name)
             sealed = reseal_secret(
                 record.content, record.digest, key(first), member.store.list_readers(record), bytes(88)
