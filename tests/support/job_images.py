@@ -26,10 +26,16 @@ def link(name: str, target: str, kind: bytes = tarfile.SYMTYPE) -> Entry:
     return file(name, type=kind, linkname=target)
 
 
-def build_layer(*entries: Entry, programs: Iterable[str] = ()) -> bytes:
-    """Return a tar file with the entries, and with `programs` in /usr/bin and their libraries."""
+def build_layer(*entries: Entry, programs: Iterable[str] = (), libraries_of: Iterable[str] = ()) -> bytes:
+    """Return a tar file with the entries, `programs` in /usr/bin, and the libraries of those and of `libraries_of`."""
     paths, archive = {name: require_tool(name) for name in programs}, BytesIO()
-    listing = subprocess.run(["ldd", *paths.values()], capture_output=True, text=True).stdout if paths else ""
+    listing = (
+        subprocess.run(
+            ["ldd", *paths.values(), *map(require_tool, libraries_of)], capture_output=True, text=True
+        ).stdout
+        if paths
+        else ""
+    )
     with tarfile.open(fileobj=archive, mode="w", dereference=True) as tar:
         for name, content, attributes in entries:
             entry, data = tarfile.TarInfo(name), content.encode() if isinstance(content, str) else content
@@ -43,7 +49,7 @@ def build_layer(*entries: Entry, programs: Iterable[str] = ()) -> bytes:
     return archive.getvalue()
 
 
-def build_system(version: str = "1", programs: Sequence[str] = ()) -> bytes:
+def build_system(version: str = "1", programs: Sequence[str] = (), libraries_of: Sequence[str] = ()) -> bytes:
     """Return a layer with BusyBox, and a program `tool` that prints `version`."""
     applets = set(subprocess.check_output([require_tool("busybox"), "--list"], text=True).split())
     return build_layer(
@@ -53,6 +59,7 @@ def build_system(version: str = "1", programs: Sequence[str] = ()) -> bytes:
         file("srv", type=tarfile.DIRTYPE, mode=0o755, uid=70, gid=70),
         link("var/run", "/run"),
         programs=("busybox", *programs),
+        libraries_of=libraries_of,
     )
 
 

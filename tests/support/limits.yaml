@@ -70,6 +70,7 @@ Images of labels:
   coterie.features.images.manifest:MANIFEST_BYTES_MAX: Environment variables and list of layers of an image
   coterie.actions.runner.job_images.unpack:ENTRIES_MAX: Files in the layers of an image
   coterie.actions.runner.job_images.store:UNPACK_S_MAX: Time to unpack an image
+  coterie.app.local.label_images:QUERY_S_MAX: Time that `coterie run` waits for the daemon's list of images
 
 Containers:
   coterie.actions.runner.containers.engine:PROBE_S_MAX:

@@ -14,7 +14,7 @@ from support.tools import report_missing_tool, require_tool
 INSTALL_S_MAX = 300.0
 
 
-def _get_cache_dir() -> Path:
+def get_cache_dir() -> Path:
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
     return Path(base) / "coterie-tests"
 
@@ -38,7 +38,7 @@ def install_python_program(package: str, name: str) -> Path:
 def _install_cached(command: tuple[str, ...], packages: tuple[str, ...], files: dict[str, str]) -> Path:
     """Write `files` and run the install command in a cache directory, unless it exists. Return the directory."""
     name = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:16]
-    directory = _get_cache_dir() / name
+    directory = get_cache_dir() / name
     if directory.is_dir():
         return directory
     staging_dir = directory.with_name(f"{name}.{os.getpid()}")

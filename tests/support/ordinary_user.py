@@ -27,14 +27,22 @@ def run_as_ordinary_user(command: list[str], **options) -> subprocess.CompletedP
         return subprocess.run([*build_wrapper(Path(directory)), *command], **options)
 
 
-def build_wrapper(directory: Path) -> list[str]:
-    """Return the prefix of such a command. It writes a file to `directory`."""
+def build_wrapper(directory: Path, system: Path | None = None) -> list[str]:
+    """Return the prefix of such a command. It writes files to `directory`.
+
+    `system` is the root directory of another distribution, whose /usr and /etc replace the machine's.
+    """
+    if system is not None:
+        (directory / "system").symlink_to(system)
     return [sys.executable, "-P", __file__, str(directory)]
 
 
 def _enter(directory: Path) -> None:
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
+    if (directory / "system").exists():
+        for path in ("/usr", "/etc"):
+            attach_tree(clone_tree(f"{directory}/system{path}"), path)
     (ids := directory / "ids").write_text(f"{NOBODY}:1000000:65536\n")
     ids.chmod(0o644)
     for path in ("/etc/subuid", "/etc/subgid"):

@@ -1,4 +1,7 @@
-"""Runs config/examples/application twice at once through an ordinary user's daemon, with real servers on loopback."""
+"""Runs config/examples/application twice at once through an ordinary user's daemon, with real servers on loopback.
+
+With an image, a second machine with Debian 13 takes part. Each has one slot, so each must test and deploy once.
+"""
 
 import os
 import shutil
@@ -11,8 +14,8 @@ from tempfile import TemporaryDirectory
 import httpx
 import pytest
 
-from coterie.app.init_and_join import init_coterie
-from support import ordinary_user
+from coterie.app.init_and_join import init_coterie, join
+from support import debian_13, ordinary_user
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.git_repository import WorkTree
 from support.image_registry import PASSWORD, USER, serve_registry
@@ -23,6 +26,7 @@ from support.postgres_image import push_postgres_image
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 from support.ssh_server import serve_ssh
 from support.vault import serve_vault
+from testnet.test_images import wait_for_image
 from testnet.test_job_tokens import add_repository, list_runs
 
 pytestmark = [
@@ -62,6 +66,16 @@ def create_repository(directory: Path) -> WorkTree:
     return work
 
 
+def join_debian_13(inviter: DaemonProcess, home: Path, ids_dir: Path) -> DaemonProcess:
+    ids_dir.mkdir()
+    wrapper = ordinary_user.build_wrapper(ids_dir, debian_13.ensure_debian_13())
+    join(
+        home / "other", inviter.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"], "other", (), 1
+    )
+    subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", home], check=True)
+    return DaemonProcess(home / "other", wrapper=wrapper, settings=inviter.settings, env={"PATH": debian_13.PATH})
+
+
 @pytest.mark.parametrize("has_image", [False, True], ids=["machine", "image"])
 def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, tmp_path, monkeypatch):
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "none")  # steps must not need the machine's engine
@@ -72,7 +86,7 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, 
     subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", *owned], check=True)
     os.chown(home, ordinary_user.NOBODY, ordinary_user.NOBODY)
     settings = {"isolation": "bwrap", "lease_s": 30.0, "repository_interval_s": 1, "action_url": ""}
-    settings |= OFFLINE_SETTINGS
+    settings |= OFFLINE_SETTINGS | {"slots": 1 if has_image else 2}
     daemon = DaemonProcess(home / "data", wrapper=ordinary_user.build_wrapper(tmp_path), settings=settings)
     with ExitStack() as stack:
         stack.enter_context(kill_on_exit(daemon.start()))
@@ -85,10 +99,11 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, 
 
         daemon.wait_until_ready()
         if has_image:
-            write_docker_archive(
-                tmp_path / "image.tar", [build_system(programs=("bash", "curl", "jq", "ssh", "printenv"))]
-            )
+            layer = build_system(programs=("bash", "curl", "jq", "ssh", "printenv"))
+            write_docker_archive(tmp_path / "image.tar", [layer])
             assert daemon.run_command("image", "set", "ubuntu-latest", tmp_path / "image.tar").code == 0
+            stack.enter_context(kill_on_exit(join_debian_13(daemon, top / "other", tmp_path / "other").start()))
+            wait_for_image(daemon, 2)
         for name in NAMES:
             add_repository(daemon, home / f"{name}.git")
         assert daemon.run_command("oidc", "--enable", "--issuer", ISSUER, "--export", tmp_path / "public").code == 0
@@ -110,6 +125,7 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, 
         assert all("The guestbook lists each guest once." in log for log in logs)
         assert [log.count("Image: sha256:") for log in logs] == [3 * has_image] * 2
         tests = [job for run in runs for job in run["jobs"] if job["id"] == "test"]
+        assert len({job["peer"] for job in tests}) == 1 + has_image
         assert max(job["started_at"] for job in tests) < min(job["ended_at"] for job in tests)
 
         expected = set()

@@ -1,7 +1,11 @@
-"""Two ordinary users' machines with different tools run the same jobs in an image that only one of them could pull."""
+"""Two ordinary users' machines run the same jobs in an image that only one of them could pull.
+
+The first has this machine's distribution, and the second has Debian 13.
+"""
 
 import json
 import os
+import re
 import shutil
 import statistics
 import subprocess
@@ -15,7 +19,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
-from support import ordinary_user
+from support import debian_13, ordinary_user
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.image_registry import serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE
@@ -33,7 +37,10 @@ jobs:
     strategy: {matrix: {machine: [first, second]}}
     runs-on: [%s, '${{ matrix.machine }}']
     steps:
-      - run: echo "found $(/opt/tools/tool || tool) on ${{ matrix.machine }} as $(id -un)"
+      - run: |
+          echo "found $(/opt/tools/tool) on ${{ matrix.machine }} as $(id -un)"
+          first_lines() { for program; do $program --version 2>&1 | head -1; done; }
+          echo "versions of ${{ matrix.machine }}:" $(first_lines /usr/bin/git tar sed)
       - if: %s
         run: test "$(sudo stat -c %%u /srv /usr | xargs)" = '70 0' && sudo -u server touch /srv/file
 """
@@ -46,15 +53,13 @@ def top() -> Iterator[Path]:
         yield Path(name)
 
 
-def start_machine(stack: ExitStack, home: Path, ids_dir: Path) -> DaemonProcess:
-    (tool := home / "bin/tool").parent.mkdir()
-    tool.write_text(f"#!/bin/sh\necho tool of {home.name}\n")
-    tool.chmod(0o755)
+def start_machine(stack: ExitStack, home: Path, ids_dir: Path, system: Path | None = None) -> DaemonProcess:
     subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", home], check=True)
     ids_dir.mkdir()
     settings = {"isolation": "bwrap", "lease_s": 30.0, "labels": [home.name], **OFFLINE_SETTINGS}
-    env = {"PATH": f"{tool.parent}:{os.environ['PATH']}", "COTERIE_CONTAINER_ENGINE": "none"}
-    daemon = DaemonProcess(home / home.name, wrapper=ordinary_user.build_wrapper(ids_dir), settings=settings, env=env)
+    env = {"PATH": debian_13.PATH if system else os.environ["PATH"], "COTERIE_CONTAINER_ENGINE": "none"}
+    wrapper = ordinary_user.build_wrapper(ids_dir, system)
+    daemon = DaemonProcess(home / home.name, wrapper=wrapper, settings=settings, env=env)
     stack.enter_context(kill_on_exit(daemon.start()))
     daemon.wait_until_ready()
     return daemon
@@ -77,6 +82,21 @@ def run_matrix(daemon: DaemonProcess, path: Path) -> tuple[str, str]:
     return id_, log
 
 
+def read_versions(log: str) -> list[list[str]]:
+    """Return the version of each program on each machine."""
+    return [re.findall(r"\d+\.\d+", re.findall(f"versions of {name}: (git .*)", log)[0]) for name in NAMES]
+
+
+def run_locally(daemon: DaemonProcess, project: Path, **variables: str) -> str:
+    """Run the job of the second machine with `coterie run`, as the daemon's user, and return the output."""
+    command = [*daemon.wrapper, sys.executable, "-m", "coterie.cli", "run", "image.yml", "--label", "second"]
+    env = {**make_isolated_env(project.parent), **daemon.env, **variables}
+    local = subprocess.run(
+        [*command, "--matrix", "machine:second"], cwd=project, env=env, capture_output=True, text=True
+    )
+    return local.stdout + local.stderr
+
+
 def measure_job(daemon: DaemonProcess, path: Path, label: str) -> float:
     path.write_text(f"on: push\njobs: {{it: {{runs-on: [{label}, first], steps: [{{run: 'true', shell: sh}}]}}}}")
     [job] = daemon.wait_until_finished(daemon.submit(path), DEADLINE_S)["jobs"]
@@ -91,6 +111,7 @@ def test_the_same_job_on_every_machine(top: Path, tmp_path: Path, monkeypatch: p
     (storage := tmp_path / "storage.conf").write_text(
         f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/podman"\nrunroot = "{top}/run"\n'
     )
+    system, layer = debian_13.ensure_debian_13(), build_system("1", ("git",))
     monkeypatch.setenv("TMPDIR", str(top))
     with ExitStack() as stack:
         init_coterie(top / "first/first", "images")
@@ -98,17 +119,20 @@ def test_the_same_job_on_every_machine(top: Path, tmp_path: Path, monkeypatch: p
         with serve_registry(tmp_path / "registry") as registry, monkeypatch.context() as patch:
             patch.setenv("CONTAINERS_STORAGE_CONF", str(storage))
             patch.setenv("CONTAINERS_REGISTRIES_CONF", str(registry.client_settings))
-            result = first.run_command("image", "set", "ubuntu-latest", registry.push("ci", layer=build_system("1")))
+            result = first.run_command("image", "set", "ubuntu-latest", registry.push("ci", layer=layer))
             assert result.code == 0, result.stderr
         token = first.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         join(top / "second/second", token, "second", (), 2)
-        second = start_machine(stack, top / "second", tmp_path / "second")  # the registry is gone
+        second = start_machine(stack, top / "second", tmp_path / "second", system)  # the registry is gone
         digest = wait_for_image(first, 2)
 
-        log = run_matrix(second, top / "own.yml")[1]
-        assert all(f"found tool of {name} on {name}" in log for name in NAMES), log
+        own_versions = read_versions(run_matrix(second, top / "own.yml")[1])
+        assert own_versions[0] != own_versions[1]
         old_run, log = run_matrix(second, top / "image.yml")
         assert all(f"found tool 1 on {name} as runner" in log for name in NAMES), log
+        versions = read_versions(log)
+        assert versions[0] == versions[1] != own_versions[1]
+        print(f"versions without an image: {own_versions}, and in one: {versions}")
         assert log.count(f"Image: {digest}") == 2
         assert digest in second.run_command("explain", old_run, "it (first)").stdout
 
@@ -118,6 +142,11 @@ def test_the_same_job_on_every_machine(top: Path, tmp_path: Path, monkeypatch: p
         without_s, with_s = map(statistics.median, zip(*times, strict=True))
         print(f"an empty job takes {without_s:.3f} s without an image, and {with_s:.3f} s in one")
         assert with_s <= 2 * without_s
+
+        write_docker_archive(top / "bad.tar", [build_layer(file("no-shell"))])
+        first.run_command("image", "set", "ubuntu-latest", top / "bad.tar").assert_error(2, "jobs cannot start")
+        assert wait_for_image(first, 2) == digest
+        assert len(list(first.data_dir.glob("job-images/*/root"))) == 1
 
         new_digest = write_docker_archive(
             top / "new.tar", [build_system("2"), build_layer(file("large", os.urandom(5 * 2**20)))]
@@ -134,11 +163,14 @@ def test_the_same_job_on_every_machine(top: Path, tmp_path: Path, monkeypatch: p
 
         (project := top / "second/project").mkdir()
         shutil.copy(top / "image.yml", project)
-        command = [*second.wrapper, sys.executable, "-m", "coterie.cli", "run", "image.yml", "--verbose"]
-        env = {**make_isolated_env(top / "second"), "COTERIE_DATA_DIR": str(second.data_dir)}
-        options = ["--label", "second", "--matrix", "machine:second"]
-        local = subprocess.run([*command, *options], cwd=project, env=env, capture_output=True, text=True)
-        assert "found tool 2 on second as runner" in local.stdout, local.stdout + local.stderr
+        copies = top / "second/.local/state/coterie/local-work/job-images"
+        for variables, count in (({"COTERIE_DATA_DIR": second.data_dir}, 0), ({"COTERIE_SOCKET": second.socket}, 1)):
+            output = run_locally(second, project, **variables)
+            assert "found tool 2 on second as runner" in output, output
+            assert f"Image: {new_digest}" in output
+            assert len(list(copies.glob("*/root"))) == count
 
         assert first.run_command("image", "remove", "ubuntu-latest").code == 0
         until(lambda: list(unpacked.glob("*/root")), lambda roots: not roots, DEADLINE_S)
+        assert "Image:" not in run_locally(second, project, COTERIE_SOCKET=str(second.socket))
+        assert not list(copies.glob("*/root"))

@@ -13,6 +13,7 @@ TIMESTAMP_CHARS: Final = len("2026-11-21T14:31:00.123Z ")
 GROUP: Final = "##[group]"
 END_GROUP: Final = "##[endgroup]"
 ERROR: Final = "##[error]"
+IMAGE_LINE_PREFIX: Final = "Image: "
 HEADLESS_LINES_MAX: Final = 10_000
 """How many of its last lines are selected for a step whose heading is not in the log."""
 

@@ -17,7 +17,7 @@ IMAGES_TOPIC: Final = f"{SHARED_TOPIC_PREFIX}images"
 IMAGES_MAX: Final = 8
 """The number of different images that labels can have. Each takes one of the labels that a machine can announce."""
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
-_LABEL_KEY: Final = "label/"
+LABEL_KEY: Final = "label/"
 _VARIANT_KEY: Final = re.compile(r"image/([0-9a-f]{24})/(\w+)")
 _VARIANT: Final = re.compile(rf"({DIGEST.pattern}) (baf[a-z2-7]{{56}}) (.*)", re.DOTALL)
 _ID_CHARS: Final = 24
@@ -54,7 +54,7 @@ def read_image_record(notes: Mapping[str, NoteValue]) -> ImageRecord:
         if (name := _VARIANT_KEY.fullmatch(key)) and (fields := _VARIANT.fullmatch(note.text)):
             images.setdefault(name[1], {})[name[2]] = Variant(fields[1], Cid(fields[2]), fields[3])
     images = {id_: variants for id_, variants in images.items() if compute_image_id(variants) == id_}
-    labels = {key.removeprefix(_LABEL_KEY): note.text for key, note in notes.items() if key.startswith(_LABEL_KEY)}
+    labels = {key.removeprefix(LABEL_KEY): note.text for key, note in notes.items() if key.startswith(LABEL_KEY)}
     return ImageRecord({label: id_ for label, id_ in sorted(labels.items()) if id_ in images}, images)
 
 
@@ -62,7 +62,7 @@ def build_image_notes(label: str, variants: Variants) -> dict[str, str]:
     """Return the notes that give a label an image, or that remove its image if there are no variants."""
     id_ = compute_image_id(variants) if variants else ""
     notes = {f"image/{id_}/{name}": " ".join(variant)[:NOTE_CHARS_MAX] for name, variant in variants.items()}
-    return {**notes, _LABEL_KEY + label: id_}
+    return {**notes, LABEL_KEY + label: id_}
 
 
 def list_required_images(labels: Iterable[str]) -> list[str]:

@@ -44,6 +44,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "found-commits",
         "mirrors",
         "images",
+        "job-images",
         "incoming",
         "work",
         "unfinished",

@@ -20,7 +20,7 @@ from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.runs.run_machine import RunMachine
-from coterie.actions.runner.runs.workflow_instance import MatrixJob
+from coterie.actions.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.actions.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie.actions.sandbox.isolation.isolation import RESTART_ADVICE
 from coterie.actions.sandbox.isolation.job_processes import Grace
@@ -29,6 +29,7 @@ from coterie.actions.sandbox.processes.process_calls import spawn_session
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.actions.sandbox.workspace import TRASH_DIR
 from coterie.actions.source.git.origin_paths import list_origin_paths, may_have_local_origin
+from coterie.app.local.label_images import use_label_images
 from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.app.local.preparation import PreparedRun
 from coterie.app.local.recorder import LocalRunRecorder, RunReporter
@@ -119,7 +120,11 @@ async def _execute(
     debugger: "TerminalDebugger | None",
 ) -> RunMachine:
     async with jobs.supervisors.hold():  # the fork server starts while the tree is packed
-        work = build_run_work(prepared, run, _pack_source(prepared, run, on_warning), labels)
+        source = _pack_source(prepared, run, on_warning)
+        submission = await use_label_images(prepared.workflow.submission, jobs, on_warning)
+        if submission is not prepared.workflow.submission:
+            prepared = replace(prepared, workflow=WorkflowInstance(submission, prepared.workflow.values))
+        work = build_run_work(prepared, run, source, labels)
         running = WorkflowRun(replace(work, debugger=debugger), jobs, LocalRunRecorder(run, reporter, unix_ms))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_handle_signals, running, nursery.cancel_scope)

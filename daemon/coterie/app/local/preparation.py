@@ -12,7 +12,6 @@ import trio
 
 from coterie.actions.runner.actions.action_finder import load_called_workflows
 from coterie.actions.runner.actions.action_sources import ActionSources
-from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, ImageIndex, JobImageStore
 from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie.actions.source.git.changes import (
     build_push_payload,
@@ -31,7 +30,6 @@ from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.planning.calls import CALL, resolve_call
 from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_call_inputs, resolve_inputs, stringify_inputs
-from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.plan import choose_default_event, plan_jobs, read_workflow
 from coterie_protocols.workflow.planning.run_options import NotInWorkflow, check_matrix, select_jobs
 from coterie_protocols.workflow.planning.static_contexts import (
@@ -73,8 +71,7 @@ def prepare_local_run(
 
     Raise InvalidWorkflow with all validation errors, or UserError for other failures.
     """
-    settings = load_standalone_settings()
-    configured, images = settings.actions, JobImageStore(settings.job_image_dir or state_dir / JOB_IMAGES_DIR)
+    configured = load_standalone_settings().actions
     sources = replace(
         configured,
         overrides={**configured.overrides, **{name: Path(directory) for name, directory in request.actions.items()}},
@@ -82,7 +79,7 @@ def prepare_local_run(
         cache=configured.cache or state_dir / "actions",
     )
     with tempfile.TemporaryDirectory(prefix="coterie-") as temp_dir:
-        workflow = trio.run(_build_workflow, request, git, secrets, sources, Path(temp_dir), on_progress, images)
+        workflow = trio.run(_build_workflow, request, git, secrets, sources, Path(temp_dir), on_progress)
     return PreparedRun(workflow, sources, state_dir, _find_filter_reason(workflow.submission, request))
 
 
@@ -114,7 +111,6 @@ async def _build_workflow(
     sources: ActionSources,
     temp_dir: Path,
     on_progress: Callable[[str], None],
-    images: JobImageStore,
 ) -> WorkflowInstance:
     file, tree = Path(request.file), Path(request.tree)
     name = file.relative_to(tree).as_posix() if file.is_relative_to(tree) else file.name
@@ -151,23 +147,10 @@ async def _build_workflow(
     labels = tuple(label.lower() for label in request.labels)
     options = RunOptions(request.matrix, request.env, request.skips_other_platforms, labels)
     submission = Submission(plan, event, payload, inputs, facts, files, variables, options=options)
-    submission = _pin_images(select_jobs(submission, request.jobs), request, images.read_index(), on_progress)
+    submission = select_jobs(submission, request.jobs)
     if not request.as_act:
         check_matrix(request.matrix, submission.plan.jobs)
     return WorkflowInstance(submission, RunValues({"": dict(secrets)}, variables))
-
-
-def _pin_images(
-    submission: Submission, request: RunRequest, index: ImageIndex, warn: Callable[[str], None]
-) -> Submission:
-    """Use the images that the user's daemon has unpacked, and say which labels run without theirs."""
-    images = pin_images(submission, index.labels).options.images
-    has_sandbox = request.isolation in (None, "auto", "walled", "bwrap")
-    ready = {label: id_ for label, id_ in images.items() if id_ in index.ready and has_sandbox}
-    for label in sorted(images.keys() - ready):
-        reason = "is not ready here (see `coterie image list`)" if has_sandbox else "needs the isolation level `bwrap`"
-        warn(f"warning: jobs with the label {label} use this machine's tools, because their image {reason}")
-    return pin_images(submission, ready)
 
 
 def _require_event(event: str, text: str, name: str) -> None:

@@ -27,6 +27,7 @@ from coterie.cli.render.output import (
     print_table,
     print_text,
 )
+from coterie.formats.log_lines import IMAGE_LINE_PREFIX
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.results import get_conclusion
 
@@ -159,8 +160,8 @@ class SilentReporter:
 
 
 def _is_for_the_user(text: str) -> bool:
-    """Return whether the line is a notice, warning or error, which is printed even within a hidden header."""
-    return text.startswith(("##[notice]", "##[warning]", "##[error]"))
+    """Return whether the line is printed even within a hidden header."""
+    return text.startswith(("##[notice]", "##[warning]", "##[error]", IMAGE_LINE_PREFIX))
 
 
 def shorten_job_name(job: str) -> str:

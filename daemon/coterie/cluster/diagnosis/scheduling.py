@@ -101,7 +101,8 @@ def explain_placement(claim: ClaimRecord, replica: ReplicaQueries) -> str:
     """Explain why a job went to its machine, from what that machine recorded in its claim."""
     placement, name_of = claim.op.placement, replica.members.get_name
     run = replica.runs.get(claim.op.run)
-    images = describe_task_images(replica, spec) if run and (spec := run.specs.get(claim.op.task)) else []
+    spec = run.specs.get(claim.op.task) if run else None
+    images = describe_task_images(replica, claim.op.run, spec, claim.header.time_ms) if spec else []
     if placement is None:
         return "\n".join(images)
     summary = f"{name_of(claim.author)} ranked {placement.rank} of {placement.member_count} by Hamming distance"

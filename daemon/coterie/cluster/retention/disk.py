@@ -29,6 +29,8 @@ USER_BLOBS: Final = "uploaded blobs"
 UNREFERENCED: Final = "others"
 CACHES: Final = "caches"
 IMAGES: Final = "container images"
+IMAGE_LAYERS: Final = "layers of labels' images"
+_IMAGE_LIMIT: Final = "until no label or unfinished run has them"
 _BLOB_DIRECTORIES: Final = ("blobs", "logs")
 """The directories whose contents are reported by kind of blob."""
 _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
@@ -38,7 +40,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
     "work": ("running jobs", "job_disk"),
     "actions": ("downloaded actions", "the latest versions of each"),
     "images": (IMAGES, "`disk` in the `keep` setting; images for 14 days, and layers for 7"),
-    "job-images": ("images of labels", "until no label or unfinished run has them"),
+    "job-images": ("images of labels", _IMAGE_LIMIT),
     "mirrors": ("repository mirrors", "`days` in the `keep` setting"),
     "local": ("runs of `coterie run`", "the last 20"),
     "local-work": ("runs of `coterie run`", "the last 20"),
@@ -81,9 +83,11 @@ class DiskService:
         for blob in blobs:
             reference = references.get(blob.cid)
             kind: str = USER_BLOBS if blob.cid in user_blobs else UNREFERENCED if reference is None else reference.kind
+            kind = IMAGE_LAYERS if blob.cid in self.inventory.job_image_blobs else kind
             sizes[kind] += blob.bytes
             counts[kind] += 1
         limit_texts = {USER_BLOBS: "", CACHES: f"{limit_text}, {_format_size_limit(self.collector.cache_bytes_max)}"}
+        limit_texts[IMAGE_LAYERS] = _IMAGE_LIMIT
         for kind, size in sizes.most_common():
             yield PartView(kind, size, limit_texts.get(kind, limit_text), counts[kind])
 

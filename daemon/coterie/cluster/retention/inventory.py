@@ -99,6 +99,8 @@ class Inventory:
     """The spare copies of a running daemon."""
     images: ImageSpace | None = None
     job_images: JobImageStore | None = None
+    job_image_blobs: frozenset[Cid] = frozenset()
+    """The layers and manifests of the images of labels at the last scan."""
     _evictable_bytes: int = 0
     _job_image_bytes: int = 0
 
@@ -114,7 +116,8 @@ class Inventory:
             self.release_legacy_data()
         needed |= self.blobs.get_pinned()
         if self.job_images is not None:
-            needed |= (layers := set(self.job_images.read_index().blobs))
+            layers = self.job_image_blobs = frozenset(self.job_images.read_index().blobs)
+            needed |= layers
             self._job_image_bytes = self.job_images.measure() + sum(blob.bytes for blob in stored if blob.cid in layers)
         sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
         evictable = [blob for blob in idle if blob.cid not in sources]

@@ -6,7 +6,10 @@ Sources: opencontainers/image-spec, image-layout.md; moby/docker-image-spec.
 import gzip
 import hashlib
 import json
+import lzma
 import os
+import shutil
+import subprocess
 import tarfile
 import zlib
 from collections.abc import Generator, Iterator
@@ -14,6 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
 from coterie_protocols.errors import UserError
@@ -26,8 +30,8 @@ ARCHITECTURES: Final = {"x64": "amd64", "arm64": "arm64", "arm": "arm", "x86": "
 _CHUNK_BYTES: Final = 2**20
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
-_FORMAT_ERRORS: Final = (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, RecursionError)
-_CONTENT_ERRORS: Final = (LookupError, TypeError, ValueError, AttributeError)
+_FORMAT_ERRORS: Final = (tarfile.TarError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError)
+_CONTENT_ERRORS: Final = (LookupError, TypeError, ValueError, AttributeError, RecursionError)
 _HINT: Final = "create the archive with `docker save` or `podman save`, not with `export`"
 
 
@@ -61,14 +65,13 @@ class ImageArchive:
 
     def copy_layer(self, name: str, digest: str, dest: Path) -> None:
         """Write a layer to `dest` with gzip. Raise UserError if it does not match its digest."""
-        hasher, source = hashlib.sha256(), self._open(name)
-        magic = source.read(len(_ZSTD_MAGIC))
-        source.seek(0)
-        if magic == _ZSTD_MAGIC:
-            raise UserError("the image has layers that are compressed with zstd", "save it again with `podman save`")
-        content = gzip.GzipFile(fileobj=source) if magic.startswith(_GZIP_MAGIC) else source
+        hasher = hashlib.sha256()
         # Without a name and a time, the same layer always has the same CID, and machines fetch it only once.
-        with dest.open("wb") as file, gzip.GzipFile("", "wb", 1, file, mtime=0) as output:
+        with (
+            _decompress(self._open(name), dest.parent) as content,
+            dest.open("wb") as file,
+            gzip.GzipFile("", "wb", 1, file, mtime=0) as output,
+        ):
             while chunk := content.read(_CHUNK_BYTES):
                 hasher.update(chunk)
                 output.write(chunk)
@@ -109,6 +112,24 @@ class ImageArchive:
         return data
 
 
+@contextmanager
+def _decompress(layer: IO[bytes], scratch_dir: Path) -> Generator[IO[bytes] | gzip.GzipFile]:
+    magic = layer.read(len(_ZSTD_MAGIC))
+    layer.seek(0)
+    if magic != _ZSTD_MAGIC:
+        yield gzip.GzipFile(fileobj=layer) if magic.startswith(_GZIP_MAGIC) else layer
+        return
+    if shutil.which("zstd") is None:
+        raise UserError("the image has layers that are compressed with zstd", "install `zstd` on this machine")
+    with TemporaryFile(dir=scratch_dir) as file:
+        shutil.copyfileobj(layer, file)
+        file.seek(0)
+        # If it fails, its output does not match the layer's digest.
+        with subprocess.Popen(("zstd", "-dcqq"), stdin=file, stdout=subprocess.PIPE) as process:
+            assert process.stdout is not None
+            yield process.stdout
+
+
 def _locate(descriptor: Any) -> str:
     return f"blobs/{descriptor['digest'].replace(':', '/')}"
 
@@ -119,5 +140,8 @@ def open_archive(path: Path) -> Generator[ImageArchive]:
     try:
         with tarfile.open(path) as archive:
             yield ImageArchive(archive)
-    except (*_FORMAT_ERRORS, *_CONTENT_ERRORS) as error:
+    except _FORMAT_ERRORS:
+        hint = "save the image again with `docker save` or `podman save`, and compress it only with gzip, bzip2 or xz"
+        raise UserError(f"{path.name} is empty, truncated or not a tar archive", hint) from None
+    except _CONTENT_ERRORS as error:
         raise UserError(f"{path.name} is not an OCI or Docker archive: {str(error)[:200]}", _HINT) from None

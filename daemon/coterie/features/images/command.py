@@ -22,6 +22,8 @@ _SCRATCH_DIR: Final = "/var/tmp"
 """Images are too large for a /tmp that is in memory."""
 _SHOWN_CHARS: Final = len("sha256:") + 12
 _SOURCE_CHARS_MAX: Final = 120
+_SET_S_MAX: Final = 7200.0
+"""The daemon unpacks the image first, and may have to finish another one before that."""
 
 
 @click.group("image", cls=CommandGroup)
@@ -66,8 +68,9 @@ def set_image(
                 layers.append(client.put_blob(file, "/v1/images/layers")["cid"])
     description = "the default recipe" if source is None else Path(source).name if Path(source).exists() else source
     body = {"label": label, "architecture": selected.architecture, "digest": selected.digest, "env": selected.env}
+    print_message("checking that jobs can start in the image")
     document: ImagesDocument = client.post(
-        "/v1/images", {**body, "source": description[:_SOURCE_CHARS_MAX], "layers": layers}
+        "/v1/images", {**body, "source": description[:_SOURCE_CHARS_MAX], "layers": layers}, timeout_s=_SET_S_MAX
     )
     message = (
         f"new jobs with the label {label} run in {selected.digest[:_SHOWN_CHARS]} on {selected.architecture} machines\n"

@@ -10,6 +10,7 @@ class ImageVariantDocument(TypedDict):
     architecture: str
     digest: str
     source: str
+    manifest: str
 
 
 class ImageMachineDocument(TypedDict):

@@ -1,6 +1,5 @@
 """Keeps the images that jobs need ready on this machine, and removes the others."""
 
-import zlib
 from collections.abc import Iterable
 from typing import Final
 
@@ -10,7 +9,7 @@ from pydantic import ValidationError
 
 from coterie.actions.runner.job_images.layout import find_image_obstacle
 from coterie.actions.runner.job_images.probe import probe_image
-from coterie.actions.runner.job_images.store import ImageIndex
+from coterie.actions.runner.job_images.store import ImageIndex, name_image_dir
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.features.images.manifest import MANIFEST_BYTES_MAX, Manifest
 from coterie.node.interface import Node
@@ -41,6 +40,10 @@ class ImageProvider:
         self.problems: dict[str, str] = {}
         self._node, self._blobs, self._fetcher, self._jobs, self._store = node, blobs, fetcher, jobs, jobs.job_images
         self._ready: dict[str, str] = {}
+        self._wanted: set[str] = set()
+        """The directories of the images that labels and runs have."""
+        self._lock = trio.Lock()
+        """Held while images are unpacked or removed."""
         self._retry_at: dict[str, float] = {}
         self._manifests: dict[Cid, Manifest] = {}
         self._runs: dict[RunId, set[str]] = {}
@@ -58,10 +61,29 @@ class ImageProvider:
                     self._track_runs((run.id for run in self._node.runs.all) if is_first else changed)
                 state = record, set[str]().union(*self._runs.values()), self._node.local.may("work")
                 if state != settled or min(self._retry_at.values(), default=float("inf")) <= trio.current_time():
-                    await self._reconcile(record, state[1])
+                    async with self._lock:
+                        await self._reconcile(record, state[1])
                     settled = state
                 with trio.move_on_at(min(self._retry_at.values(), default=float("inf"))):
                     await changes.wait()
+
+    async def try_image(self, architecture: str, variant: Variant) -> str:
+        """Raise UserError if jobs cannot start in an image. Return why this machine cannot tell, or an empty string."""
+        isolation = await self._jobs.find_isolation()
+        if (
+            obstacle := "it has another architecture"
+            if architecture != get_architecture()
+            else find_image_obstacle(isolation)
+        ):
+            return obstacle
+        subordinate = isolation.confinement.subordinate
+        async with self._lock:
+            try:
+                await self._prepare("", variant, name_image_dir(variant.digest, subordinate), subordinate)
+            except UserError:
+                await trio.to_thread.run_sync(self._store.remove_others, self._wanted)
+                raise
+        return ""
 
     def _track_runs(self, ids: Iterable[RunId]) -> None:
         runs = self._node.runs
@@ -75,17 +97,17 @@ class ImageProvider:
     async def _reconcile(self, record: ImageRecord, of_runs: set[str]) -> None:
         ids = dict.fromkeys((*record.labels.values(), *sorted(of_runs.intersection(record.images))))
         isolation, architecture = await self._jobs.find_isolation(), get_architecture()
-        # The owners of the files depend on the subordinate IDs.
-        suffix = f"{zlib.crc32(repr(isolation.confinement.subordinate).encode()):08x}"
+        subordinate = isolation.confinement.subordinate
         variants = {id_: variant for id_ in ids if (variant := record.images[id_].get(architecture))}
-        names = {id_: f"{variant.digest.partition(':')[2]}-{suffix}" for id_, variant in variants.items()}
+        names = {id_: name_image_dir(variant.digest, subordinate) for id_, variant in variants.items()}
+        self._wanted = set(names.values())
         self._ready = {id_: name for id_, name in self._ready.items() if id_ in ids}
         self._retry_at = {id_: time for id_, time in self._retry_at.items() if id_ in variants}
         for id_ in self.problems.keys() - ids:
             del self.problems[id_]
         try:
             self._publish(record, ids)
-            if not await trio.to_thread.run_sync(self._store.remove_others, set(names.values())):
+            if not await trio.to_thread.run_sync(self._store.remove_others, self._wanted):
                 self._retry_at[""] = trio.current_time() + FETCH_RETRY_S
             for id_, variant in variants.items():
                 if id_ in self._ready or self._retry_at.get(id_, 0.0) > trio.current_time():
@@ -94,7 +116,7 @@ class ImageProvider:
                 if obstacle := find_image_obstacle(isolation):
                     self.problems[id_] = obstacle
                 elif self._node.local.may("work") or self._blobs.has(variant.manifest):
-                    await self._provide(id_, variant, names[id_], isolation.confinement.subordinate)
+                    await self._provide(id_, variant, names[id_], subordinate)
                     self._publish(record, ids)
         except UserError as error:
             log.warning("cannot update the images of jobs", reason=error.message, remedy=error.hint)
@@ -117,11 +139,7 @@ class ImageProvider:
 
     async def _provide(self, id_: str, variant: Variant, name: str, subordinate: tuple[int, ...]) -> None:
         try:
-            if not self._store.has(name):
-                await self._unpack(id_, variant, name, subordinate)
-            with self._store.use(name) as image:
-                assert image is not None, "only this task removes images"
-                await probe_image(self._jobs, image)
+            await self._prepare(id_, variant, name, subordinate)
         except UserError as error:
             is_temporary = isinstance(error, TryLater)
             hint = "start a machine that has the image, or set it again" if is_temporary else error.hint
@@ -133,6 +151,13 @@ class ImageProvider:
         log.info("an image is ready", digest=variant.digest)
         self.problems.pop(id_, None)
         self._ready[id_] = name
+
+    async def _prepare(self, id_: str, variant: Variant, name: str, subordinate: tuple[int, ...]) -> None:
+        if not self._store.has(name):
+            await self._unpack(id_, variant, name, subordinate)
+        with self._store.use(name) as image:
+            assert image is not None, "images are removed only under the lock"
+            await probe_image(self._jobs, image)
 
     async def _unpack(self, id_: str, variant: Variant, name: str, subordinate: tuple[int, ...]) -> None:
         await self._fetcher.require([variant.manifest], ())

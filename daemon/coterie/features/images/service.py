@@ -1,8 +1,8 @@
 """Sets, lists and removes the images of labels."""
 
 import re
-from collections.abc import AsyncIterator, Mapping
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, Literal
@@ -33,9 +33,12 @@ _LABEL: Final = re.compile(r"(?!coterie-)[a-z0-9][a-z0-9._-]{0,63}")
 
 @dataclass(frozen=True, slots=True)
 class ImageVariantView:
+    """`manifest` is the CID of a JSON blob with the image's variables as `env`, and the CIDs of its `layers`."""
+
     architecture: str
     digest: str
     source: str
+    manifest: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +67,12 @@ class ImagesView:
 
 @dataclass(frozen=True, slots=True)
 class ImageService:
-    """`problems` are those of this machine's `ImageProvider`."""
+    """`problems` and `try_image` are those of this machine's `ImageProvider`."""
 
     node: Node
     blobs: Blobs
     problems: Mapping[str, str]
+    try_image: Callable[[str, Variant], Awaitable[str]]
     data_dir: Path
     blob_bytes_max: int
 
@@ -81,7 +85,7 @@ class ImageService:
             LabelImageView(
                 label,
                 tuple(
-                    ImageVariantView(name, variant.digest, variant.source)
+                    ImageVariantView(name, variant.digest, variant.source, variant.manifest)
                     for name, variant in sorted(record.images[id_].items())
                 ),
                 self._describe_machines(label, id_),
@@ -92,7 +96,12 @@ class ImageService:
             members.get_name(peer) for peer in members.find_older_than(IMAGES_VERSION) if members.may(peer, "submit")
         ]
         warning = f"runs that start on an older release use no images: upgrade {format_names(sorted(older))}"
-        return ImagesView(images, (warning,) if older and images else ())
+        unoffered = (
+            f"no machine offers the label {image.label}; if it is misspelled: coterie image remove {image.label}"
+            for image in images
+            if not image.machines
+        )
+        return ImagesView(images, (*([warning] if older and images else ()), *unoffered))
 
     def _describe_machines(self, label: str, id_: str) -> tuple[ImageMachineView, ...]:
         node, machines = self.node, list[ImageMachineView]()
@@ -128,19 +137,20 @@ class ImageService:
             return await self.blobs.adopt(Path(file.name)), file.tell()
 
     async def set(self, label: str, architecture: str, digest: str, source: str, manifest: Manifest) -> ImagesView:
-        """Replace the label's image for one architecture."""
+        """Replace the label's image for one architecture. Raise UserError if jobs cannot start in it."""
         self.check_change(label)
         if missing := [layer for layer in manifest.layers if not self.blobs.touch(Cid(layer))]:
             raise NotFound(f"the layer {missing[0]} is not on this machine", "run the command again")
         if len(data := manifest.model_dump_json().encode()) > MANIFEST_BYTES_MAX:
             raise UserError(f"the image's variables exceed {format_binary_size(MANIFEST_BYTES_MAX)}", "use fewer")
+        obstacle = await self.try_image(architecture, variant := Variant(digest, self.blobs.put(data), source))
         record, label = self._read_record(), label.lower()
-        variants = {**record.images.get(record.labels.get(label, ""), {})}
-        variants[architecture] = Variant(digest, self.blobs.put(data), source)
+        variants = {**record.images.get(record.labels.get(label, ""), {}), architecture: variant}
         if len({*{**record.labels, label: compute_image_id(variants)}.values()}) > IMAGES_MAX:
             raise UserError(f"labels can have at most {IMAGES_MAX} different images", "coterie image remove LABEL")
         await self.node.write_notes(IMAGES_TOPIC, build_image_notes(label, variants))
-        return self.describe()
+        view, warning = self.describe(), f"this machine cannot check that jobs can start in the image: {obstacle}"
+        return replace(view, warnings=(*view.warnings, warning)) if obstacle else view
 
     async def remove(self, label: str) -> ImagesView:
         self.check_change(label)

@@ -15,7 +15,7 @@ from coterie_protocols.errors import UserError
 _RECIPE: Final = "image/Dockerfile"
 _ENGINES: Final = ("podman", "docker")
 _DOCKERFILES: Final = ("Dockerfile", "Containerfile")
-_ARCHIVE_SUFFIXES: Final = (".tar", ".tgz", ".gz", ".xz", ".bz2")
+_ARCHIVE_SUFFIXES: Final = (".tar", ".tgz", ".gz", ".xz", ".bz2", ".zst")
 
 
 def find_default_recipe() -> Path:

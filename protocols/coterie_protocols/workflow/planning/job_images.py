@@ -1,6 +1,6 @@
 """Pins the images of a run, and reserves its tasks for the machines that have them. See SPEC.md section 7.9."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:  # local runs import this module, and do not need the clock
 def pin_images(submission: Submission, images: Mapping[str, str]) -> Submission:
     """Record in the plan those of the labels' images that its jobs can use."""
     if images and not has_unknown_labels(submission.plan):
-        used = {label for job in submission.plan.jobs for label in _select_labels(job.labels, images)}
+        used = {label for job in submission.plan.jobs for label in select_image_labels(job.labels, images)}
         images = {label: id_ for label, id_ in images.items() if label in used}
     return replace(submission, options=replace(submission.options, images=images)) if images else submission
 
@@ -26,10 +26,10 @@ def has_unknown_labels(plan: Plan) -> bool:
 
 def list_job_images(labels: Iterable[str], options: RunOptions) -> list[str]:
     """Return the IDs of the images that these labels have. A job runs in the first."""
-    return list(dict.fromkeys(options.images[label] for label in _select_labels(labels, options.images)))
+    return list(dict.fromkeys(options.images[label] for label in select_image_labels(labels, options.images)))
 
 
-def _select_labels(labels: Iterable[str], images: Mapping[str, str]) -> list[str]:
+def select_image_labels(labels: Iterable[str], images: Container[str]) -> list[str]:
     """Return the labels that have images. A provider's label without one stands for the label that it implies."""
     resolved = (label if label in images else resolve_provider_label(label) for label in map(str.lower, labels))
     return [label for label in resolved if label in images]

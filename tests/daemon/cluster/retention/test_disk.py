@@ -7,10 +7,11 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.actions.runner.images.image_space import ImageSpace
+from coterie.actions.runner.job_images.store import ImageIndex, JobImageStore
 from coterie.actions.runner.spares import Recipe, SpareKey, Spares
 from coterie.actions.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.cluster.retention.collector import BlobCollector
-from coterie.cluster.retention.disk import IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
+from coterie.cluster.retention.disk import IMAGE_LAYERS, IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
 from coterie.cluster.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
 from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
 from coterie.cluster.runs.missing_blobs import FileGone
@@ -299,3 +300,27 @@ async def test_spare_copies_are_shown_and_evicted_first(harness: RetentionHarnes
 
     await harness.collect(days=40)
     assert not os.listdir(spares.directory)
+
+
+async def test_the_images_of_labels_count_toward_the_limit(
+    harness: RetentionHarness, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    harness.limits, layer = RetentionLimits(30.0, 1_000_000), harness.node.blobs.put(os.urandom(100_000))
+    store = harness.inventory.job_images = JobImageStore(tmp_path / "job-images")
+    store.publish(ImageIndex(blobs=[layer]))
+    (store.directory / "it/root").mkdir(parents=True)
+    (store.directory / "it/image.json").write_text('{"digest": "", "env": {}, "bytes": 300000}')
+    async with harness.node.peer_harness.start():
+        await harness.collect(days=40)
+        parts = {part.name: part.bytes for part in (await harness.disk.measure_usage()).parts}
+        assert parts[IMAGE_LAYERS] >= 100_000
+        assert "others" not in parts
+        remainder = 1_000_000 - 300_000 - parts[IMAGE_LAYERS]
+        assert harness.inventory.compute_blob_limits([]).bytes_max == remainder
+        assert harness.inventory.compute_image_bytes_max() == remainder
+
+        store.publish(ImageIndex())
+        assert store.remove_others(())
+        await harness.collect(days=40)
+        assert layer not in harness.list_blobs()
+        assert harness.inventory.compute_blob_limits([]).bytes_max == 1_000_000

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -41,19 +42,34 @@ def build_archive(layer: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"text", "not an OCI or Docker archive"),
+        (b"text", "^bad.tar is empty, truncated or not a tar archive\nsave"),
+        (b"", "^bad.tar is empty, truncated or not a tar archive\nsave"),
+        (build_archive(LAYER)[:4000], "^bad.tar is empty, truncated or not a tar archive\nsave"),
         (LAYER, "it has no file index.json"),
         (build_layer(file("manifest.json", "[1]")), "not an OCI or Docker archive"),
         (build_archive(b"other"), "does not match its digest"),
-        (build_archive(gzip.compress(LAYER)[:-20]), "not an OCI or Docker archive"),
-        (build_archive(b"\x28\xb5\x2f\xfd"), "zstd"),
+        (build_archive(gzip.compress(LAYER)[:-20]), "truncated"),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_a_bad_archive_is_rejected(content: bytes, message: str, tmp_path: Path) -> None:
     (tmp_path / "bad.tar").write_bytes(content)
     with pytest.raises(UserError, match=message):
         read(tmp_path / "bad.tar")
+
+
+@pytest.mark.needs_tool("zstd")
+def test_zstd_layers_are_converted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    compressed = subprocess.check_output(["zstd"], input=LAYER)
+    (good := tmp_path / "good.tar").write_bytes(build_archive(compressed))
+    assert gzip.decompress(read(good)[2]) == LAYER
+    (bad := tmp_path / "bad.tar").write_bytes(build_archive(compressed[:-20]))
+    with pytest.raises(UserError, match="does not match its digest"):
+        read(bad)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(UserError, match="zstd") as caught:
+        read(good)
+    assert caught.value.hint == "install `zstd` on this machine"
 
 
 def test_only_references_and_dockerfiles_need_an_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
+from coterie.cluster.diagnosis.images import describe_task_images, explain_unused_image
 from coterie.cluster.diagnosis.scheduling import find_rejections
 from coterie.cluster.views import EnvironmentView
 from coterie.features.images.manifest import Manifest
@@ -14,7 +15,7 @@ from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.names import IMAGE_LABEL_PREFIX, IMAGE_PLANNING_LABEL
 from coterie_protocols.policy import ALLOW_ALL
-from coterie_protocols.scheduling.images import IMAGES_MAX, IMAGES_TOPIC, build_image_notes, read_image_record
+from coterie_protocols.scheduling.images import IMAGES_MAX, IMAGES_TOPIC, Variant, build_image_notes, read_image_record
 from coterie_protocols.stimuli import GossipReceived
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import IMAGES_VERSION, Announcement
@@ -35,7 +36,12 @@ REQUEST = replace(PUSH, text=WORKFLOW)
 
 
 def get_service(member: Member) -> ImageService:
-    return ImageService(member.harness.service.peer.node, member.harness.blobs, {}, Path("/nonexistent"), 0)
+    async def try_image(architecture: str, variant: Variant) -> str:
+        if variant.digest == compute_digest(b"broken"):
+            raise UserError("jobs cannot start in the image")
+        return "" if architecture == "x64" else "it has another architecture"
+
+    return ImageService(member.harness.service.peer.node, member.harness.blobs, {}, try_image, Path("/nonexistent"), 0)
 
 
 async def set_image(
@@ -114,6 +120,41 @@ async def test_only_an_admin_can_set_an_image(tmp_path: Path, autojump_clock: Mo
     team.history.write(WORKER, Note(IMAGES_TOPIC, notes))
     async with team.start(ADMIN) as admin:
         assert read_record(admin) == record
+
+
+async def test_a_mistake_is_refused_or_gets_a_warning(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with Team(tmp_path).start(ADMIN) as admin:
+        admin.receive_announcement(WORKER, ALLOW_ALL, IMAGES_VERSION)
+        offered = min(admin.harness.peer_harness.replica.capacity.get_labels(key(ADMIN).peer_id))
+        assert not [text for text in (await set_image(admin, b"1", label=offered)).warnings if "older" not in text]
+        record = read_record(admin)
+        with pytest.raises(UserError, match="cannot start"):
+            await set_image(admin, b"broken", label=offered)
+        assert read_record(admin) == record
+        assert "cannot check that jobs can start" in (await set_image(admin, b"2", "arm64", offered)).warnings[-1]
+        assert "no machine offers the label ubunto" in (await set_image(admin, b"1", label="ubunto")).warnings[-1]
+
+
+async def test_a_job_without_the_image_of_its_label_is_explained(tmp_path: Path, autojump_clock: MockClock) -> None:
+    team = Team(tmp_path)
+    team.version = IMAGES_VERSION
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit(REQUEST)
+        op = get_op(admin.harness, run)
+        await set_image(admin, b"1")
+        replica, (job, own) = admin.harness.peer_harness.replica, op.tasks
+        set_ms = replica.coterie.get_notes(IMAGES_TOPIC)["label/ubuntu-latest"].time_ms
+        [line] = describe_task_images(replica, run, job, set_ms)
+        assert line.startswith("no image: ubuntu-latest has an image, but the run was first submitted by a machine")
+        assert (
+            describe_task_images(replica, run, job, set_ms - 1) == describe_task_images(replica, run, own, set_ms) == []
+        )
+    event = team.history.write(WORKER, op)
+    async with team.start(ADMIN) as admin:
+        admin.receive_announcement(WORKER, ALLOW_ALL, IMAGES_VERSION - 1)
+        node = admin.harness.service.peer.node
+        [older] = (run for run in node.runs.all if run.submission.header.cid == event.cid)
+        assert explain_unused_image(node, older.id, job.labels).endswith("the run with a release before 0.5.0")
 
 
 async def test_an_older_approver_is_refused(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -21,6 +21,7 @@ from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
 from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobCommand, JobProcesses, SupervisorLost
 from coterie.actions.sandbox.output_reader import OutputListener
+from coterie.actions.sandbox.processes.image_root import HELPER_BIN_DIR
 from coterie_protocols.workflow.model import Json
 
 
@@ -30,7 +31,10 @@ async def run_helper(
     """Run a job helper for an action in the workspace, and log its output. See `call_helper`."""
     listener = OutputListener(call.write, split_policy=call.masker)
     processes, python = (call.container, CONTAINER_PYTHON) if call.container else (call.processes, sys.executable)
-    return await call_helper(processes, task, request, {**call.variables, **env}, call.source_dir, listener, python)
+    variables = {**call.variables, **env}
+    if call.workspace.image_root:
+        variables["PATH"] = f"{HELPER_BIN_DIR}:{variables.get('PATH', '')}"
+    return await call_helper(processes, task, request, variables, call.source_dir, listener, python)
 
 
 async def find_container_problem(container: ActionContainer) -> str:

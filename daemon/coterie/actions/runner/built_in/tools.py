@@ -59,11 +59,13 @@ async def _select_and_install(
 ) -> Installation:
     arguments: dict[str, Json] = {"kind": kind, **get_tool_locations(call)}
     given = {name: str(value) for name, value in options.items() if value}
-    arguments["options"] = {**given}
+    arguments["options"] = {**given, "image": ""} if call.workspace.image_root else {**given}
     prefix, authority = _build_key_prefix(kind, given), get_planned_authority(call.submission)
     caches = (cache for cache in call.store.list_caches() if cache.scope in authority.cache_scopes)
     downloaded: list[Json] = [*list_downloaded(caches, kind, given)]
     response = await _run_task(call, "select", {**arguments, "request": request, "downloaded": downloaded})
+    if "image" in response:  # a job with the same digest has the same versions, so reuse need not look into the image
+        given["image"] = str(response["image"])
     if "download_dir" in response:
         version = str(response.get("version"))
         outputs: dict[str, str] = {}  # the step's own outputs describe its `cache` input

@@ -35,6 +35,7 @@ _OWNERSHIP_COMMANDS = ("chown", "chgrp")
 _OVERFLOW_ID = 65534
 """The ID of `nobody`, and the apparent owner of every file whose real owner is not mapped in the namespace."""
 _HOSTED_USER = "runner"
+"""As in `coterie.actions.sandbox.processes.masking`, which this script cannot import."""
 _COMMAND_CHARS_MAX = 4096
 """As in sudo, SUDO_COMMAND is truncated, because the kernel limits the size of a variable."""
 _BIN_DIR = "/usr/bin"

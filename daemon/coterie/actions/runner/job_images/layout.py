@@ -16,7 +16,7 @@ from glob import glob
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.runner.built_in.container_runtime import locate_libraries
+from coterie.actions.runner.built_in.container_runtime import find_archiver, locate_libraries
 from coterie.actions.runner.containers.docker_client import find_system_plugin
 from coterie.actions.runner.containers.engine import NoEngine
 from coterie.actions.runner.containers.job_engine import find_job_engine
@@ -25,7 +25,14 @@ from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
 from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation, list_runtime_paths
 from coterie.actions.sandbox.isolation.strict import CERTIFICATE_VARIABLES
-from coterie.actions.sandbox.processes.image_root import ENGINE_PATHS, MACHINE_DIR, SUPPORT_DIR
+from coterie.actions.sandbox.processes.image_root import (
+    ENGINE_PATHS,
+    HELPER_BIN_DIR,
+    MACHINE_DIR,
+    MACHINE_NODE,
+    SUPPORT_DIR,
+)
+from coterie.actions.sandbox.processes.masking import HOSTED_USER
 
 _BIN_DIR: Final = f"{SUPPORT_DIR}/bin"
 _DRIVER_DIR: Final = f"{SUPPORT_DIR}/drivers"
@@ -69,8 +76,9 @@ def add_image(confinement: Confinement, image: UnpackedImage, settings: SandboxS
     copied += ((path, path) for path in (*certificates, *glob("/usr/local/share/ca-certificates/*.crt")))
     if bundle := (defaults := ssl.get_default_verify_paths()).cafile or (os.path.isfile(_BUNDLE) and _BUNDLE):
         copied += ((bundle, _BUNDLE), (bundle, defaults.openssl_cafile))
-    drivers = _list_drivers(confinement)
-    layout = (image.root, tuple(kept), tuple(mirrored), tuple(dict.fromkeys(copied)), tuple(files), drivers)
+    node = shutil.which("node", path=search_path)
+    moved = (*_list_drivers(confinement), *([(os.path.realpath(node), MACHINE_NODE)] if node else ()))
+    layout = (image.root, tuple(kept), tuple(mirrored), tuple(dict.fromkeys(copied)), tuple(files), moved)
     return replace(confinement, image=layout, overlay_dirs=tuple(sorted(tool_caches & {*confinement.overlay_dirs})))
 
 
@@ -79,8 +87,9 @@ def build_image_environment(
 ) -> dict[str, str]:
     """Return the base environment of a job: the image's, with the machine's proxies and the owner's variables."""
     inherited = {name: value for name, value in host_env.items() if name not in _MACHINE_VARIABLES}
-    env = {"LANG": "C.UTF-8", "TZ": "UTC", **image.env, **inherited, "USER": "runner", "LOGNAME": "runner"}
-    if confinement.image and confinement.image[-1]:
+    user = HOSTED_USER.decode()
+    env = {"LANG": "C.UTF-8", "TZ": "UTC", **image.env, **inherited, "USER": user, "LOGNAME": user}
+    if _has_nvidia_gpu(confinement):
         env["LD_LIBRARY_PATH"] = ":".join(filter(None, (env.get("LD_LIBRARY_PATH"), _DRIVER_DIR)))
     return {**env, "PATH": f"{image.env.get('PATH') or SEARCH_PATH}:{_BIN_DIR}"}
 
@@ -104,6 +113,9 @@ def _describe_python() -> tuple[list[str], list[str], list[_File]]:
 
 def _list_programs(confinement: Confinement, search_path: str) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield the machine's programs that the job gets, each with the paths at which the job finds it."""
+    for name in ("tar", "gzip"):
+        if (archiver := find_archiver(name)) and archiver.endswith(f"/{name}"):  # otherwise it is BusyBox
+            yield archiver, (f"{HELPER_BIN_DIR}/{name}",)
     if _has_nvidia_gpu(confinement) and (monitor := shutil.which("nvidia-smi", path=search_path)):
         yield monitor, (f"{_BIN_DIR}/nvidia-smi",)
     try:

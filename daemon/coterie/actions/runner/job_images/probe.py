@@ -20,7 +20,9 @@ from coterie.actions.sandbox.isolation.job_processes import (
 from coterie_protocols.errors import UserError
 
 PROBE_S_MAX: Final = 120.0
-_COMMAND: Final = (sys.executable, "-I", "-c", "import coterie.actions.runner.job_helpers, ctypes, ssl")
+_SCRIPT: Final = "import coterie.actions.runner.job_helpers, ctypes, ssl"
+_COMMAND: Final = ("/bin/sh", "-c", '"$0" -I -c "$1"', sys.executable, _SCRIPT)
+"""Python's launcher is a shell script. Started directly, a missing shell would look like a missing Python."""
 
 
 async def probe_image(jobs: JobRunner, image: UnpackedImage) -> None:

@@ -9,7 +9,8 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Collection, Generator, Mapping, Sequence
+import zlib
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -21,7 +22,7 @@ from coterie.system.apparmor import add_launcher
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import translate_disk_errors, write_file_durably
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import IMAGE_LABEL_PREFIX, Cid
+from coterie_protocols.names import IMAGE_LABEL_PREFIX, Cid, RunId
 
 JOB_IMAGES_DIR: Final = "job-images"
 UNPACK_S_MAX: Final = 3600.0
@@ -45,12 +46,19 @@ class ImageIndex(NamedTuple):
     blobs: Sequence[Cid] = ()
 
 
+def name_image_dir(digest: str, subordinate: tuple[int, ...]) -> str:
+    """Return the name of an image's directory. The owners of its files depend on the subordinate IDs."""
+    return f"{digest.partition(':')[2]}-{zlib.crc32(repr(subordinate).encode()):08x}"
+
+
 class JobImageStore:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.offered_labels: tuple[str, ...] = ()
         """The labels of the images that this process has verified. `changes` reports when they change."""
         self.changes = ChangeNotifier[None]()
+        self.explain_unused: Callable[[RunId, Sequence[str]], str] = lambda _run, _labels: ""
+        """Given a job without an image, returns why it lacks that of its label, or "" if its labels have none."""
 
     def read_index(self) -> ImageIndex:
         """Return the index. That of another user counts as empty, because its files have that user's IDs."""

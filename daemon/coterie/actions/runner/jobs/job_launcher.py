@@ -40,6 +40,7 @@ from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobProc
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.isolation.token_files import find_token_files
 from coterie.actions.sandbox.workspace import link_repository_name
+from coterie.formats.log_lines import IMAGE_LINE_PREFIX
 from coterie.system.disk import compute_default_job_disk
 from coterie.system.machine import explain_architecture
 from coterie_protocols.names import OFFLINE_LABEL
@@ -132,8 +133,10 @@ class JobLauncher:
         if request.image is not None:
             from coterie.actions.runner.job_images.layout import add_image  # lazy: it would delay other local runs
 
-            log.handle_line(f"Image: {request.image.digest}")
+            log.handle_line(IMAGE_LINE_PREFIX + request.image.digest)
             confinement = await trio.to_thread.run_sync(add_image, confinement, request.image, settings)
+        elif request.no_image_reason:
+            log.handle_line(f"##[notice]This job uses the machine's tools: {request.no_image_reason}.")
         images = ImageAccess(self.image_dir, authority, request.cache_access, masker, log.handle_line, trace)
         async with AsyncExitStack() as stack:
             exchange = stack.enter_context(ExchangeDirectory(workspace.files))

@@ -44,3 +44,5 @@ class JobRequest:
     """The source of `github.token`. Only a daemon has one."""
     image: "UnpackedImage | None" = None
     """The image that the job runs in. `JobRunner` sets it."""
+    no_image_reason: str = ""
+    """Why the job runs without the image of its label. `JobRunner` sets it."""

@@ -139,7 +139,9 @@ class JobRunner:
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
                 workspace = workspace.with_fixed_paths(request.config.submission.git.repository)
             config = replace(request.config, workspace=replace(workspace, image_root=image.root if image else ""))
-            return await self._run_in_workspace(replace(request, config=config, image=image))
+            uses_machine = image is None and request.job.container is None
+            reason = self.job_images.explain_unused(config.task.run, request.job.labels) if uses_machine else ""
+            return await self._run_in_workspace(replace(request, config=config, image=image, no_image_reason=reason))
 
     @contextmanager
     def use_image(self, request: JobRequest, isolation: Isolation) -> Generator[UnpackedImage | None]:

@@ -82,8 +82,8 @@ async def run_process(
         files.remove()
     if not exit_.ok:
         is_on_host = run is None and job.resources.containers.job is None
-        missing = reader.missing_programs if is_on_host else {}
         is_in_image = bool(job.config.workspace.image_root)
+        missing = reader.missing_programs if is_on_host and not (is_in_image and reader.explanations) else {}
         hints = (*reader.explanations, *recommend_image(missing, job.definition.labels, is_in_image))
         for hint in hints:
             step.write(hint)

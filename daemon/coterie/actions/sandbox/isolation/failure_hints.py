@@ -25,6 +25,8 @@ _NOT_STARTED_HINT: Final = "The container did not start. To see why, run the sam
 _ID_ERRORS: Final = ("cannot setresuid to", "cannot setresgid to", "insufficient UIDs or GIDs")
 MORE_IDS_REMEDY: Final = "use a lower ID, or run Coterie as a user with a larger range in /etc/subuid and /etc/subgid"
 _DOCKER_ERRORS: Final = ("connect to the Docker daemon", "connect to the docker API", "newuidmap")
+_NO_DOCKER_ERRORS: Final = ("docker: command not found", "docker: not found")
+"""In an image, the command comes with the engine."""
 
 
 def build_failure_hints(confinement: Confinement, engine_remedy: str = "") -> Mapping[str, str]:
@@ -44,5 +46,6 @@ def build_failure_hints(confinement: Confinement, engine_remedy: str = "") -> Ma
         id_hint = f"Containers have {confinement.subordinate[2]} user and group IDs: {MORE_IDS_REMEDY}."
         hints |= dict.fromkeys(_ID_ERRORS, id_hint)
     if engine_remedy and confinement.level != "host":
-        hints |= dict.fromkeys(_DOCKER_ERRORS, f"The job has no container engine of its own: {engine_remedy}.")
+        errors = (*_DOCKER_ERRORS, *(_NO_DOCKER_ERRORS if confinement.image else ()))
+        hints |= dict.fromkeys(errors, f"The job has no container engine of its own: {engine_remedy}.")
     return hints

@@ -16,6 +16,10 @@ from coterie.actions.sandbox.processes.system_calls import attach_tree, clone_tr
 SUPPORT_DIR = "/.coterie"
 MACHINE_DIR = f"{SUPPORT_DIR}/machine"
 """The directory under which the machine's programs and libraries keep their paths."""
+HELPER_BIN_DIR = f"{SUPPORT_DIR}/helpers"
+"""The programs that built-in actions bring along, because many images have none, or BusyBox's."""
+MACHINE_NODE = f"{SUPPORT_DIR}/node"
+"""The machine's Node.js, the last resort of JavaScript actions. It is not on the PATH."""
 ENGINE_PATHS = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib64"),
     *("/etc/containers", "/etc/alternatives", "/etc/ld.so.cache"),

@@ -143,7 +143,8 @@ async def test_reports_missing_node(tmp_path: Path) -> None:
     # A PATH without Python gains the directory of the system's, which may also contain Node.js.
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/python3").symlink_to(sys.executable)
-    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{tmp_path}/bin"}, grace=SHORT_GRACE))
+    mirrors = dict.fromkeys(("NODEJS_ORG_MIRROR", "npm_config_registry"), "file:///nonexistent")
+    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{tmp_path}/bin", **mirrors}, grace=SHORT_GRACE))
     result = await harness.run_with_files(GREET, "- uses: ./greet")
     assert "node is not installed on this machine; install Node.js" in result.reason
 

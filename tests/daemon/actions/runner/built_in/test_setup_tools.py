@@ -44,6 +44,8 @@ def install(home: Path, location: str, program: str, version: str, *siblings: st
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty home directory, with all other tool locations disabled."""
     monkeypatch.setenv("PATH", "")
+    for variable in ("NODEJS_ORG_MIRROR", "npm_config_registry"):
+        monkeypatch.setenv(variable, "file:///nonexistent")
     for variable in ("NVM_DIR", "VOLTA_HOME", "FNM_DIR", "ASDF_DATA_DIR", "MISE_DATA_DIR", "SDKMAN_DIR"):
         monkeypatch.delenv(variable, raising=False)
     for tool in (Node, Go, Java):

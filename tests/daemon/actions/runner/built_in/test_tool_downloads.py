@@ -1,9 +1,11 @@
 """Tests how the setup actions download Node.js, Go and Java, against a local server."""
 
+import base64
 import hashlib
 import io
 import json
 import os
+import shutil
 import tarfile
 import threading
 from collections.abc import Iterator
@@ -141,6 +143,36 @@ def test_rejects_a_download_with_the_wrong_checksum(mirror: Mirror, tmp_path: Pa
     with pytest.raises(UserError, match="does not match its published checksum"):
         tool_setup.install("java", str(tmp_path), str(tmp_path), {}, "99.0.2")
     assert not list(tmp_path.glob("*/*/*"))
+
+
+def test_the_npm_registry_needs_no_npm(mirror: Mirror, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def publish(name: str, version: str, program: str, script: str) -> None:
+        mirror.add_archive(path := f"/npm/{name}/-/{name}-{version}.tgz", program, script)
+        integrity = f"sha512-{base64.b64encode(hashlib.sha512(mirror.files[path]).digest()).decode()}"
+        mirror.add_json(f"/npm/{name}", {"versions": {version: {"dist": {"integrity": integrity}}}})
+
+    package = f"node-linux-{get_architecture()}"
+    publish(package, "98.2.0", "node", 'if [ "$1" = --version ]; then echo v98.2.0; else exec /bin/sh "$@"; fi')
+    publish("npm", "11.1.0", "npm-cli.js", 'echo "$5" >"$4/bin/npm"')
+    del mirror.files["/node/index.json"]
+    for name in ("tar", "gzip"):
+        (tmp_path / name).symlink_to(shutil.which(name))
+    scope = mirror.url.removeprefix("http:")
+    (tmp_path / "npmrc").write_text(f"registry={mirror.url}/npm/\n{scope}/npm/:_authToken=it\n//other/:_authToken=no")
+    for name in [name for name in os.environ if name.lower() == "npm_config_registry"]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("NPM_CONFIG_GLOBALCONFIG", str(tmp_path / "npmrc"))
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    directory = tool_setup.install("node", str(tmp_path), str(tmp_path / "tools"), {}, "98.2.0")["directory"]
+    assert Path(directory, "bin/npm").read_text() == "npm@11\n"
+    assert all((token == "Bearer it") == path.startswith("/npm") for path, token in mirror.requests)
+    mirror.add_archive(f"/npm/{package}/-/{package}-98.2.0.tgz", "node", "echo v98.2.0 tampered")
+    with pytest.raises(UserError, match="does not match its published checksum"):
+        tool_setup.install("node", str(tmp_path), str(tmp_path / "other"), {}, "98.2.0")
+    publish(package, "98.2.0", "node", "exit 127")
+    with pytest.raises(UserError, match="the build does not run in the job's image"):
+        tool_setup.install("node", str(tmp_path), str(tmp_path / "other"), {"image": ""}, "98.2.0")
 
 
 async def test_missing_tools_are_downloaded_once(mirror: Mirror, tmp_path: Path) -> None:

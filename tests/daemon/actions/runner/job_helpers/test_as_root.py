@@ -16,6 +16,7 @@ from coterie.actions.runner.job_helpers.as_root import (
 )
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.sandbox.processes.masking import HOSTED_USER
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 NOBODY = 65534
@@ -188,3 +189,7 @@ def test_apt_becomes_root_even_if_the_user_seems_to_own_it(tmp_path: Path, monke
         monkeypatch.setattr(as_root, name, lambda *_, name=name: calls.append(name) or "")
     as_root._run_apt("apt-get", ["install", "curl"])
     assert calls == ["_capture_output", "become_root", "_run"]
+
+
+def test_the_script_knows_the_user_of_the_sandbox() -> None:
+    assert HOSTED_USER.decode() == as_root._HOSTED_USER

@@ -21,31 +21,31 @@ ARCHIVE_BYTES_MAX: Final = 2 * 1024**3
 _CHUNK_BYTES: Final = 1024**2
 
 
-def fetch_text(url: str, authorization: str = "") -> str:
+def fetch_text(url: str, authorization: str = "", accept: str = "*/*") -> str:
     """Return the content of a URL. Raise UserError on failure."""
-    return b"".join(_iter_chunks(url, authorization, INDEX_BYTES_MAX)).decode("utf-8-sig", "replace")
+    return b"".join(_iter_chunks(url, authorization, INDEX_BYTES_MAX, accept)).decode("utf-8-sig", "replace")
 
 
-def fetch_json(url: str, authorization: str = "") -> Any:
+def fetch_json(url: str, authorization: str = "", accept: str = "*/*") -> Any:
     """Return the JSON document at a URL. Raise UserError on failure."""
     try:
-        return json.loads(fetch_text(url, authorization))
+        return json.loads(fetch_text(url, authorization, accept))
     except ValueError:
         raise UserError(f"{_remove_user_info(url)} did not return JSON") from None
 
 
-def download_archive(url: str, sha256: str, directory: Path, authorization: str = "") -> None:
+def download_archive(url: str, checksum: str, directory: Path, authorization: str = "", kind: str = "sha256") -> None:
     """Extract the top-level directory of a tar archive into `directory`. Raise UserError on failure.
 
-    The checksum is verified unless it is empty.
+    The checksum, whose algorithm is `kind`, is verified unless it is empty.
     """
-    digest = hashlib.sha256()
+    digest = hashlib.new(kind)
     with tempfile.NamedTemporaryFile(dir=directory.parent) as archive:
         for chunk in _iter_chunks(url, authorization, ARCHIVE_BYTES_MAX):
             digest.update(chunk)
             archive.write(chunk)
         archive.flush()
-        if sha256 and digest.hexdigest() != sha256.lower():
+        if checksum and digest.hexdigest() != checksum.lower():
             raise UserError(f"{_remove_user_info(url)} does not match its published checksum")
         extract_archive(archive.name, directory)
 
@@ -55,10 +55,10 @@ def extract_archive(archive: str, directory: Path) -> None:
     run_checked("tar", "--extract", "--no-same-owner", "--strip-components=1", "-f", archive, "-C", str(directory))
 
 
-def _iter_chunks(url: str, authorization: str, bytes_max: int) -> Iterator[bytes]:
+def _iter_chunks(url: str, authorization: str, bytes_max: int, accept: str = "*/*") -> Iterator[bytes]:
     public_url, size = _remove_user_info(url), 0
     try:
-        request = Request(public_url, headers={"User-Agent": "coterie"})
+        request = Request(public_url, headers={"User-Agent": "coterie", "Accept": accept})
         if user_info := urlsplit(url).netloc.rpartition("@")[0]:
             authorization = f"Basic {base64.b64encode(unquote(user_info).encode()).decode()}"
         if authorization:

@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
 from typing import Final
 
@@ -73,10 +73,10 @@ def run_checked(*command: str, env: Mapping[str, str] | None = None) -> str:
     raise UserError(causes[0])
 
 
-def run_npm(*arguments: str) -> str:
+def run_npm(*arguments: str, npm: Sequence[str] = ("npm",)) -> str:
     """Run npm without side effects on the project, and return its stdout. Raise UserError on failure."""
     options = ("--no-save", "--no-package-lock", "--ignore-scripts", "--no-audit", "--no-fund", "--no-engine-strict")
-    return run_checked("npm", *arguments, *options, "--fetch-retries=1", "--fetch-retry-mintimeout=500")
+    return run_checked(*npm, *arguments, *options, "--fetch-retries=1", "--fetch-retry-mintimeout=500")
 
 
 def run_pip(*arguments: str) -> str:

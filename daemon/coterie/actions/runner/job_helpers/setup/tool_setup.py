@@ -16,7 +16,7 @@ from coterie.actions.runner.job_helpers.setup.versions import Version, filter_ve
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool
 from coterie_protocols.errors import UserError, show_or_measure
 
-_HINT = "Install it, or use --matrix to run only the installed versions"
+INSTALL_HINT = "Install it, or use --matrix to run only the installed versions"
 
 
 def _create_tool(kind: str, home: str, cache: str, options: Mapping[str, str]) -> Tool:
@@ -32,7 +32,7 @@ def select(
 
     Return the result of `install` if the version is installed, and otherwise the `version` and its `download_dir`.
     The options for all tools are `check-latest`, `allow-prereleases`, `lowest`, and `fallback`, a range to use if no
-    releases can be listed.
+    releases can be listed. A job in an image also has the option `image`, and gets the image's own versions as `image`.
     """
     tool = _create_tool(kind, home, cache, options)
     try:
@@ -44,17 +44,23 @@ def select(
         ) from None
     installed = tool.find_installed()
     version = _choose_version(tool, request, {*installed, *filter(None, map(parse_version, downloaded))})
+    own = {"image": " ".join(map(str, sorted(installed - tool.find_cached().keys())))} if "image" in options else {}
     if version in installed:
-        return _prepare(tool, version, installed[version])
-    return {"version": str(version), "download_dir": str(tool.get_download_dir(version)), "warnings": tool.warnings}
+        return {**_prepare(tool, version, installed[version]), **own}
+    directory = str(tool.get_download_dir(version))
+    return {"version": str(version), "download_dir": directory, "warnings": tool.warnings, **own}
 
 
 def predict(
     kind: str, home: str, cache: str, options: Mapping[str, str], request: str, downloaded: list[str], may_list: bool
 ) -> dict[str, str]:
-    """Return the `version` that `select` would choose, if that is certain. Nothing is installed."""
+    """Return the `version` that `select` would choose, if that is certain. Nothing is installed.
+
+    The option `image` has the versions that `select` found in the job's image. They replace the machine's.
+    """
     tool = _create_tool(kind, home, cache, options)
-    available = {*tool.find_installed(), *filter(None, map(parse_version, downloaded))}
+    installed = tool.find_cached() if "image" in options else tool.find_installed()
+    available = {*installed, *filter(None, map(parse_version, (*downloaded, *options.get("image", "").split())))}
     version = _pick_without_listing(tool, request, available)
     version = version or (_choose_version(tool, request, available) if may_list else None)
     return {"version": str(version)} if version and not tool.warnings else {}
@@ -107,7 +113,11 @@ def _list_releases(tool: Tool, request: str) -> Mapping[Version, Release]:
 
 def _describe_missing(tool: Tool, request: str, available: Collection[Version], problem: str) -> str:
     versions = ", ".join(map(str, sorted(available, reverse=True))) or "none"
-    return f"{tool.name} {request} was not found on this machine (installed: {versions}), and {problem}. {_HINT}"
+    return f"{tool.name} {request} was not found {_locate(tool)} (installed: {versions}), and {problem}. {INSTALL_HINT}"
+
+
+def _locate(tool: Tool) -> str:
+    return "in the job's image" if "image" in tool.options else "on this machine"
 
 
 def install(kind: str, home: str, cache: str, options: Mapping[str, str], version: str) -> dict[str, object]:
@@ -137,7 +147,7 @@ def _download(tool: Tool, version: Version, directory: Path) -> str:
         tool.download(version, release, directory)
         program = tool.find_downloaded(directory)
         if program is None:
-            raise UserError("the build does not run on this machine")
+            raise UserError(f"the build does not run {_locate(tool)}, which may lack glibc or another library")
     return program
 
 

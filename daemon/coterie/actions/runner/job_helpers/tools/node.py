@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import tempfile
 from collections.abc import Mapping
 from datetime import UTC, date, datetime
@@ -10,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers import log_line
-from coterie.actions.runner.job_helpers.setup.programs import run_npm
+from coterie.actions.runner.job_helpers.setup.programs import query_program, run_npm
 from coterie.actions.runner.job_helpers.setup.versions import Version, parse_version
 from coterie.actions.runner.job_helpers.tools.tool import Release, Tool, create_installation_dir
 from coterie.system.machine import get_architecture
@@ -70,7 +71,10 @@ class Node(Tool):
             if self.options.get("mirror"):
                 raise
             log_line(f"Trying the npm registry, because the list of releases is unavailable: {error.message}")
-            return _list_registry_releases()
+            try:
+                return _list_registry_releases()
+            except UserError as second:
+                raise UserError(f"{error.message}; {second.message}") from None
 
     def _list_dist_releases(self, request: str) -> dict[Version, Release]:
         # lazy: the daemon imports this module
@@ -126,8 +130,12 @@ def _link_package_program(program: Path, prefix: Path) -> None:
 
 
 def _list_registry_releases() -> dict[Version, Release]:
+    from coterie.actions.runner.job_helpers.setup.npm_registry import list_package_versions
+
     package, today = f"node-linux-{get_architecture()}", datetime.now(UTC).date()
-    versions = filter(None, map(parse_version, json.loads(run_npm("view", package, "versions", "--json"))))
+    has_npm = shutil.which("npm")  # it knows all of its settings, such as certificates and proxies
+    names = json.loads(run_npm("view", package, "versions", "--json")) if has_npm else list_package_versions(package)
+    versions = filter(None, map(parse_version, names))
     return {
         version: Release(package, lts=str(version.numbers[0]) if has_entered_lts(version.numbers[0], today) else "")
         for version in versions
@@ -145,10 +153,20 @@ def has_entered_lts(major: int, today: date) -> bool:
 
 
 def _install_from_registry(version: Version, package: str, directory: Path) -> None:
-    with tempfile.TemporaryDirectory(dir=directory.parent) as staging_dir:
-        run_npm("install", "--prefix", staging_dir, f"{package}@{version}")
-        Path(staging_dir, "node_modules", package).rename(directory)
+    from coterie.actions.runner.job_helpers.setup.npm_registry import download_package
+
     packages = next(packages for minimum, packages in _BUNDLED_PACKAGES if version.numbers >= minimum)
-    run_npm("install", "--global", "--prefix", str(directory), *packages)
+    with tempfile.TemporaryDirectory(dir=directory.parent) as staging_dir:
+        if shutil.which("npm"):
+            run_npm("install", "--prefix", staging_dir, f"{package}@{version}")
+            Path(staging_dir, "node_modules", package).rename(directory)
+            npm = ["npm"]
+        else:
+            download_package(package, str(version), directory)
+            npm = [f"{directory}/bin/node", f"{staging_dir}/bin/npm-cli.js"]
+            if not query_program(npm[0], "--version"):
+                return  # the caller reports a build that does not run
+            download_package("npm", packages[0].partition("@")[2], Path(staging_dir))
+        run_npm("install", "--global", "--prefix", str(directory), *packages, npm=npm)
     for name in ("yarn", "yarnpkg", "pnpm", "pnpx"):  # as in a release, `corepack enable` is up to the workflow
         (directory / "bin" / name).unlink(missing_ok=True)

@@ -75,6 +75,11 @@ class Tool(ABC):
         globs = (pattern.replace("{cache}", escape(str(self.cache))) for pattern in self.dir_globs)
         return self.query_versions(list_program_dirs(globs, self.home))
 
+    def find_cached(self) -> dict[Version, str]:
+        """Return those of the installed programs that are in the tool cache."""
+        globs = (pattern.removeprefix("{cache}/") for pattern in self.dir_globs if pattern.startswith("{cache}/"))
+        return self.query_versions(str(directory) for pattern in globs for directory in self.cache.glob(pattern))
+
     def find_downloaded(self, directory: Path) -> str | None:
         """Return the program in a download directory, or None if it is missing or does not run."""
         return next(iter(self.query_versions([str(directory / "bin")]).values()), None)
