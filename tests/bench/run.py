@@ -66,14 +66,15 @@ BENCHES: Final = {
     "submit": "an execution over the socket",
     "workers": "a task reaches a worker on another peer",
     "discover": "tagged workflows in 200 repositories",
+    "budget": "required checks of 100 repositories within GitHub's limits, in virtual time",
     "runners": "a job at GitHub gets its runner",
     "page": "the dashboard in a browser",
     "peers": "the engine compared with engines from PyPI",
     "heap": "the Fibonacci heap against heapq",
 }
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
-TIMEOUT_FACTORS: Final = {"replay": 30, "warm": 3, "back_to_back": 2, "traffic": 4, "polling": 2}
-"""The benchmarks that need longer, because they run test suites, write gigabytes or wait for a steady state."""
+TIMEOUT_FACTORS: Final = {"replay": 30, "warm": 3, "back_to_back": 2, "traffic": 4, "polling": 2, "budget": 4}
+"""The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 DEFAULT_BENCHES: Final = [name for name in BENCHES if name != "replay" or "REPLAY_PROJECTS" in os.environ]
 STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""

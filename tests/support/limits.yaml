@@ -240,7 +240,12 @@ Commit statuses and rate limits:
     Share of each rate limit that jobs leave for polling and statuses (status 403)
   coterie.forge.client.write_budget:HOUR_WRITES_MAX: Writes to GitHub per hour
   coterie.forge.client.write_budget:ASSURED_JOB_WRITES: Writes of jobs per hour that do not count toward that limit
-  coterie.forge.reporting.reports:RESERVED_WRITES: Writes per hour that jobs leave for results (status 429)
+  coterie.forge.client.write_budget:REQUIRED_WRITES: Writes per hour that are kept for required checks, if there are any
+  coterie.forge.client.write_budget:RESERVED_WRITES:
+    Writes per hour that jobs (status 429), comments and optional statuses always leave for results
+  coterie.forge.reporting.senders:BRANCHES_MAX: Protected branches above which any status counts as possibly required
+  coterie.forge.reporting.senders:RULES_AGE_S_MAX: Time until a changed branch rule affects which statuses come first
+  coterie.forge.reporting.reconciler:HELD_RETRY_S: Interval between attempts to post a status that waits for writes
   coterie.forge.client.write_budget:MINUTE_WRITES_MAX: Writes to GitHub per minute
   coterie.forge.client.write_budget:MINUTE_RESERVED_WRITES: Writes per minute that jobs leave for results (status 429)
   coterie.forge.reporting.reports:SUMMARIZED_JOBS_MIN:

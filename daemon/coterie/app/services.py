@@ -52,6 +52,7 @@ from coterie.features.host import Extensions, FeatureHost
 from coterie.forge.credentials.app_key import AppKey, read_app_key
 from coterie.forge.credentials.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
+from coterie.forge.reporting.settled import SETTLED_FILE, SettledFile
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.status import ForgeStatus
 from coterie.forge.sync.mirrors import Mirrors
@@ -171,6 +172,7 @@ def build_services(
         update_comment=extensions.update_pull_request_comment,
         quotes_output=extensions.may_quote_logs,
         budgets=repositories.clients.budgets,
+        settled_file=SettledFile(settings.data_dir / SETTLED_FILE),
     )
     repositories.commands.on_access = reporting.retry_now
     repositories.app_subscribers.append(reporting.set_app)

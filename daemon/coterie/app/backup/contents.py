@@ -43,6 +43,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "commits",
         "found-commits",
         "mirrors",
+        "settled-commits",  # the forge may show later statuses than a restored clock has
         "images",
         "job-images",
         "incoming",

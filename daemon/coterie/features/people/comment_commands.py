@@ -20,10 +20,10 @@ from coterie.features.people.actions import PersonActions
 from coterie.features.people.comments import CommandComment, CommentReader, react, reply
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
+from coterie.forge.client.write_budget import RESERVED_WRITES
 from coterie.forge.events.pull_request_events import is_from_fork, parse_commit_id
 from coterie.forge.events.pushes import BRANCH
 from coterie.forge.permissions import ADMINISTRATOR_HINT, fetch_permission, is_gitea_bot
-from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.forge.repositories.repository_sync import format_with_hint

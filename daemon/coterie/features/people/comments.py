@@ -12,9 +12,9 @@ import structlog
 
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, ApiResponse
+from coterie.forge.client.write_budget import RESERVED_WRITES
 from coterie.forge.command_syntax import Command, parse_command
 from coterie.forge.permissions import parse_person
-from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie.forge.reporting.senders import COMMENT_MARKER
 from coterie.node.interface import Node
 from coterie_protocols.clock.people import ACCOUNT_NAME, Person

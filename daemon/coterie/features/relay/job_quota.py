@@ -12,7 +12,6 @@ import trio
 from coterie.features.relay.grant import RelayError
 from coterie.forge.client.rate_limits import RESERVED_FRACTION, RateLimiter, classify_bucket
 from coterie.forge.client.write_budget import WriteBudget
-from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie_protocols.bounded_cache import BoundedCache
 
 RESERVED_FROM_JOBS: Final = RESERVED_FRACTION + 0.05
@@ -48,7 +47,7 @@ class JobQuota:
         if self._limits.get(_hash(authorization)) is None:
             return
         now = trio.current_time()
-        if wait_s := ceil(budget.find_job_time(now, RESERVED_WRITES) - now):
+        if wait_s := ceil(budget.find_job_time(now) - now):
             raise RelayError(  # in GitHub's wording, which clients look for
                 "You have exceeded a secondary rate limit: Coterie keeps the last writes of its credential for "
                 f"commit statuses; retry in {wait_s} s, or give this step a token of your own",

@@ -59,10 +59,10 @@ class RateLimiter:
         return max(0.0, round(ready - now, 3))  # the clock may not be able to advance by less than 1 ms
 
     def count_writes_left(self, now: float) -> float:
-        """Return how many writes may still be sent without waiting for the hourly limit."""
+        """Return how many writes may still be sent in this hour. See `WriteBudget.count_spare`."""
         if self.is_unlimited_by_default and not self.buckets:
             return inf
-        return self.write_budget.count_left(now)
+        return self.write_budget.count_spare(now)
 
     def record_request(self, now: float, writes: bool = False) -> None:
         self._spent.append((now, WRITE_POINTS if writes else 1))

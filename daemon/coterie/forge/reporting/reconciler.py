@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from coterie.forge.client.write_budget import Priority
 from coterie.forge.reporting.commit_runs import Commit
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.clock.ops import RunId
@@ -19,6 +20,8 @@ RETRY_S_MAX: Final = 20.0
 REJECTED_RETRY_S: Final = 30.0
 """The first delay for a commit whose statuses the forge rejects as invalid."""
 REJECTED_RETRY_S_MAX: Final = 3600.0
+HELD_RETRY_S: Final = 120.0
+"""The interval at which a repository's statuses that wait for the write budget are tried, one commit at a time."""
 READ_BACK_INTERVAL_S: Final = 30.0
 """The interval between reads of a commit that an outdated write may still reach."""
 CONTESTED_S: Final = 600.0
@@ -46,9 +49,14 @@ class TrackedCommit:
     """Whether a write with an unknown outcome, possibly another member's, may still be on its way to the forge."""
     is_inherited: bool = False
     """Whether it has not been compared since this member took over from another."""
+    held: Priority | None = None
+    """The priority of the next write, if that is waiting for the budget."""
+    begun_at: float = -inf
     read_at: float = -inf
     """When to read the forge's statuses even if the wanted ones are unchanged."""
     read_back_until: float = -inf
+    digest: str = ""
+    """The digest of the wanted statuses when they were last computed, if they are final."""
     failures: int = 0
     rejected_until: float = -inf
     problem: str = ""
@@ -62,6 +70,7 @@ class Reconciler:
     _read_back_until: float = -inf
     _retries: dict[str, tuple[int, float]] = field(default_factory=dict[str, tuple[int, float]])
     """The number of consecutive failures and the time of the next attempt, by repository."""
+    _held_until: dict[str, float] = field(default_factory=dict[str, float])
 
     # -- the clock --------------------------------------------------------------------------------------------------
 
@@ -104,9 +113,17 @@ class Reconciler:
     # -- attempts ---------------------------------------------------------------------------------------------------
 
     def find_due(self, now: float) -> Commit | None:
-        """Return the commit to compare next: changed ones before the others, and new ones before old ones."""
+        """Return the commit to compare next: changed ones in turn, then the others, new ones before old ones."""
         due = (
-            ((tracked.failures, not tracked.is_urgent, -tracked.ended_ms), commit)
+            (
+                (
+                    tracked.failures,
+                    tracked.begun_at if tracked.is_urgent else inf,
+                    tracked.held or 0,
+                    -tracked.ended_ms,
+                ),
+                commit,
+            )
             for commit, tracked in self.commits.items()
             if self._is_due(commit, tracked, now)
         )
@@ -117,15 +134,16 @@ class Reconciler:
             return True
         # While a repository fails, one commit at a time probes it.
         retry_at = max(self._retries.get(commit.repository, (0, -inf))[1], tracked.rejected_until)
-        return retry_at <= now and (tracked.is_stale or tracked.read_at <= now)
+        is_released = tracked.held is not None and self._held_until[commit.repository] <= now
+        return retry_at <= now and (tracked.is_stale or tracked.read_at <= now or is_released)
 
     def begin(self, commit: Commit, wanted: Hashable, ended_ms: float, now: float) -> bool:
         """Return whether the forge must be asked, given the wanted statuses. If so, the outcome must be recorded."""
         tracked = self.commits[commit]
-        tracked.is_stale, tracked.is_urgent, tracked.ended_ms = False, False, ended_ms
+        tracked.is_stale, tracked.is_urgent, tracked.ended_ms, tracked.begun_at = False, False, ended_ms, now
         if wanted == tracked.confirmed and now < tracked.read_at:
             return False
-        tracked.confirmed = None
+        tracked.confirmed = tracked.held = None
         tracked.read_at = now + READ_BACK_INTERVAL_S if now < tracked.read_back_until else inf
         return True
 
@@ -143,6 +161,12 @@ class Reconciler:
                 min(tracked.read_at, now + READ_BACK_INTERVAL_S),
                 now + CONTESTED_S,
             )
+
+    def record_hold(self, commit: Commit, priority: Priority, problem: str, now: float) -> None:
+        """Record that a successful attempt has left statuses that wait for the write budget."""
+        self._held_until[commit.repository] = now + HELD_RETRY_S
+        if (tracked := self.commits.get(commit)) is not None:
+            tracked.confirmed, tracked.held, tracked.problem = None, priority, problem
 
     def record_failure(self, commit: Commit, problem: str, now: float, wait_s: float = 0.0) -> None:
         """Record a failure to reach or write to the repository. `wait_s` is the delay that the forge asked for."""
@@ -168,6 +192,16 @@ class Reconciler:
     def has_failures(self) -> bool:
         """Whether a commit is waiting for a retry for a reason that another member may not share."""
         return any(tracked.failures and tracked.rejected_until == -inf for tracked in self.commits.values())
+
+    @property
+    def settled_digests(self) -> set[str]:
+        """The digests of the commits whose final statuses the forge shows, and that no late write can reach."""
+        return {
+            tracked.digest
+            for tracked in self.commits.values()
+            if tracked.digest and tracked.confirmed is not None and tracked.read_at == inf
+            if not (tracked.is_stale or tracked.is_deferred or tracked.is_contested)
+        }
 
     @property
     def is_settled(self) -> bool:

@@ -5,7 +5,7 @@ reporter therefore reads the statuses back whenever another member may have writ
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from typing import Final
@@ -18,12 +18,21 @@ from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.views import JobStepsView
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, RateLimited
+from coterie.forge.client.write_budget import Priority
 from coterie.forge.reporting.catch_up import CatchUpTracker
 from coterie.forge.reporting.commit_runs import Commit, find_commit
 from coterie.forge.reporting.duties import FAILING, REPORTED_UNTIL, Duty, Election
 from coterie.forge.reporting.reconciler import Reconciler, TrackedCommit
 from coterie.forge.reporting.reports import JobReport, strip_cause
-from coterie.forge.reporting.senders import CommitReport, ReportSender, ShownStatus
+from coterie.forge.reporting.senders import (
+    OVER_BUDGET,
+    RULES_CACHED_MAX,
+    CommitReport,
+    ReportSender,
+    RulesCache,
+    ShownStatus,
+    WriteHeld,
+)
 from coterie.forge.reporting.wanted import WantedStatuses, compute_wanted, get_ended_ms
 from coterie.node.interface import Node
 from coterie.system.changes import ChangeNotifier, Watcher
@@ -65,6 +74,7 @@ class Attempt:
     is_stalled: bool = False
     is_deferred: bool = False
     is_outdated: bool = False
+    held: Priority | None = None
 
 
 @dataclass(slots=True)
@@ -80,7 +90,10 @@ class CommitReporter:
     update_comment: CommentUpdater | None = None
     quotes_output: Callable[[str], bool] = lambda _: False
     """Returns whether a status may contain a line of a log, given the visibility of its repository."""
+    restored: frozenset[str] = frozenset()
+    """The `settled_digests` before the daemon's start. They count only while no other member can have reported."""
     is_active: bool = False
+    _rules: RulesCache = field(default_factory=lambda: RulesCache(RULES_CACHED_MAX))
     _reconciler: Reconciler = field(default_factory=Reconciler)
     _catch_up: CatchUpTracker = field(default_factory=CatchUpTracker)
     _election: Election = field(default_factory=Election)
@@ -97,6 +110,11 @@ class CommitReporter:
     def problems(self) -> Mapping[RunId, str]:
         """The last error of each run whose statuses are waiting for a retry by this member."""
         return self._reconciler.problems if self.is_active else {}
+
+    @property
+    def settled_digests(self) -> set[str]:
+        """The digests of the commits that need not be read again after a restart."""
+        return self._reconciler.settled_digests if self.is_active and not self._election.is_shared else set()
 
     def retry_now(self, full_name: str) -> None:
         """End the delay after a failure to report on a repository."""
@@ -138,6 +156,7 @@ class CommitReporter:
         if self._attempt is not None and now.monotonic - self._attempt.progress_at > STALL_S:
             self._attempt.is_stalled = self._is_failing = True
         election = self._election = self.duty.elect(is_failing=self._is_failing)
+        self.restored = frozenset() if election.is_shared else self.restored
         is_taken = election.other_holder is not None or not election.needs_task
         self._task_free_since = inf if is_taken else min(self._task_free_since, now.monotonic)
         self.is_active = self._is_my_turn(now.monotonic)
@@ -246,8 +265,11 @@ class CommitReporter:
             await ticks.wait()
             while self.is_active and (commit := self._reconciler.find_due(trio.current_time())) is not None:
                 wanted, now = compute_wanted(commit, self.node, self.views), trio.current_time()
+                tracked = self._reconciler.commits[commit]
+                tracked.digest = wanted.compute_digest(commit)
+                if tracked.begun_at == -inf and tracked.digest in self.restored:
+                    tracked.confirmed, tracked.read_at = wanted.fingerprint, inf
                 if self._reconciler.begin(commit, wanted.fingerprint, wanted.ended_ms, now):
-                    tracked = self._reconciler.commits[commit]
                     self._attempt = Attempt(commit, tracked, wanted, self._catch_up.resumed_at, now, now)
                     await self._reconcile(self._attempt)
                     self._attempt = None
@@ -261,7 +283,10 @@ class CommitReporter:
                     self._is_failing = True
                     self._reconciler.record_failure(commit, "", trio.current_time())  # the poller reports this
                     return
-                await sender.send(self._build_report(attempt))
+                try:
+                    await sender.send(self._build_report(attempt))
+                except WriteHeld as held:
+                    attempt.held = held.priority
                 if self.update_comment is not None and not (attempt.is_deferred or attempt.is_outdated):
                     for run in attempt.wanted.runs:
                         await self.update_comment(sender.api, run)
@@ -281,8 +306,11 @@ class CommitReporter:
         tracked, wanted, now = attempt.tracked, attempt.wanted, trio.current_time()
         self._reconciler.record_success(attempt.commit, wanted.fingerprint, now, has_written=bool(attempt.written))
         tracked.is_deferred = attempt.is_deferred
-        if attempt.is_outdated:
+        if attempt.is_outdated or attempt.held is Priority.OPTIONAL:  # others have used the surplus in the meantime
             tracked.confirmed, tracked.is_stale = None, True
+        elif attempt.held is not None:
+            problem = OVER_BUDGET if attempt.held < Priority.OWED else ""
+            self._reconciler.record_hold(attempt.commit, attempt.held, problem, now)
         elif not attempt.is_deferred:
             tracked.shown = {
                 (report.context, strip_cause(form.description))
@@ -316,9 +344,15 @@ class CommitReporter:
         provenance = next(filter(None, map(repositories.get_provenance, wanted.runs)), None)
         record = repositories.get(provenance.repository_id) if provenance else None
         quotes = self.quotes_output(record.visibility if record else "")
-        return CommitReport(
+        report = CommitReport(
             attempt.commit, wanted.reports, fetch_steps, self.get_run_url, wanted.has_duplicate, may_write, quotes
         )
+        return replace(report, rules=self._rules, on_written=partial(self._give_way, attempt))
+
+    def _give_way(self, attempt: Attempt) -> None:
+        """End a long attempt if another commit has changed, which may have a required result. The rest follows."""
+        if trio.current_time() - attempt.started_at > STALL_S:
+            attempt.is_outdated |= any(tracked.is_urgent for tracked in self._reconciler.commits.values())
 
     def _may_write(self, attempt: Attempt, report: JobReport, shown: ShownStatus | None) -> bool:
         """Return whether a status may be written now over the one that the forge showed at the start of the attempt."""
@@ -326,7 +360,9 @@ class CommitReporter:
         self._catch_up.update(node, now)
         attempt.progress_at = now.monotonic
         attempt.is_outdated |= attempt.resumed_at < self._catch_up.resumed_at or (
-            now.monotonic - attempt.started_at > STALL_S
+            not attempt.is_outdated
+            and now.monotonic - attempt.started_at > STALL_S
+            and (attempt.tracked.is_stale or attempt.is_stalled or not self.is_active)  # a large run is slow to compute
             and compute_wanted(attempt.commit, node, self.views).fingerprint != attempt.wanted.fingerprint
         )
         if attempt.is_outdated:

@@ -21,8 +21,7 @@ SUMMARIZED_JOBS_MIN: Final = 21
 """A run with this many jobs also has a status for the whole workflow. Before 0.4.0, that was its only status."""
 DESCRIPTION_CHARS_MAX: Final = 140
 CONTEXT_CHARS_MAX: Final = 200
-RESERVED_WRITES: Final = 100
-"""How many of an hour's writes are kept for the results of other commits."""
+MOVED_SUMMARY: Final = "coterie: migrated workflows"
 PROVISIONAL_LABEL: Final = "(provisional) "
 """The prefix of a description whose result waits for a quorum. It is removed once the result is final."""
 _CAUSE: Final = re.compile(r": .*(?=; coterie logs \w+$)")
@@ -35,6 +34,7 @@ STATES: Final[Mapping[str, CommitState]] = {
     "cancelled": "error",
 }
 _SEVERITIES: Final = ("success", "error", "pending", "failure")
+_OUTCOMES: Final = ("no job has failed", "a job was cancelled", "in progress", "a job has failed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +43,7 @@ class JobReport:
 
     A report that is not `is_announced` only replaces a pending status, and never creates one. `is_incomplete` means
     that the job, or one that it depends on, had no machine. Such a result must not satisfy a required check.
+    A report that `is_stand_in` summarizes the others, and is created only if some of them are omitted.
     """
 
     context: str
@@ -52,6 +53,11 @@ class JobReport:
     job: JobView | None = None
     is_announced: bool = True
     is_incomplete: bool = False
+    is_stand_in: bool = False
+
+    @property
+    def is_summary(self) -> bool:
+        return self.is_stand_in or self.job is None
 
     @property
     def status(self) -> str:
@@ -165,6 +171,20 @@ def merge_reports(runs: Iterable[tuple[Hashable, Sequence[JobReport]]]) -> tuple
     return tuple(sorted(merged, key=lambda report: -report.severity))
 
 
+def add_stand_in(reports: Sequence[JobReport], commit: Commit) -> Sequence[JobReport]:
+    """Return the reports with a summary that has the worst of their states, unless they include a summary."""
+    if not reports or any(report.is_summary for report in reports):
+        return reports
+    worst = max(reports, key=lambda report: report.severity)
+    # The jobs of a moved workflow have no reports until their names are known.
+    is_running = worst.state != "failure" and any(report.run.status not in STATES for report in reports)
+    state: CommitState = "pending" if is_running else worst.state
+    outcome = _format_label(worst.run) + _OUTCOMES[_SEVERITIES.index(state)]
+    description = _describe(outcome, "logs" if worst.job and worst.job.has_failed else "status", worst.run)
+    context = format_context(commit, "") if commit.workflow else MOVED_SUMMARY
+    return (*reports, replace(worst, context=context, state=state, description=description, is_stand_in=True))
+
+
 def _get_job_id(report: JobReport) -> str:
     return strip_placeholder(report.job.id) if report.job else ""
 
@@ -195,19 +215,6 @@ def select_updates(
             successors = [report for report in reports if report.context.startswith(f"{context} (")] or reports
             updates.append(replace(max(successors, key=lambda report: report.severity), context=context))
     return tuple(updates)
-
-
-def limit_to_budget(reports: Sequence[JobReport], current: Mapping[str, str], writes_left: float) -> list[JobReport]:
-    """Drop new pending statuses if the writes that are left are needed for results.
-
-    One stays, so that the commit does not look finished.
-    """
-    pending = [report for report in reports if report.state == "pending"]
-    if writes_left - len(pending) >= RESERVED_WRITES + len(reports):
-        return list(reports)
-    new = [report.context for report in pending if report.context not in current]
-    dropped = set(new if len(new) < len(pending) else new[1:])
-    return [report for report in reports if report.context not in dropped]
 
 
 def _describe_job(run: RunView, job: JobView, names: Mapping[str, str]) -> str:

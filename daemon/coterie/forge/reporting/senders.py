@@ -4,29 +4,33 @@ Both read the current state from the forge first, so nothing is sent twice, even
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
+import trio
 
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.views import JobStepsView
-from coterie.forge.branch_rules import ACTIONS_APP, fetch_branch_rules, is_required
+from coterie.forge.branch_rules import ACTIONS_APP, RequiredCheck, fetch_branch_rules, is_required
 from coterie.forge.client.api import GitHubApi
-from coterie.forge.client.responses import ApiError, is_denied
+from coterie.forge.client.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
+from coterie.forge.client.write_budget import RESERVED_WRITES, Priority
 from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
 from coterie.forge.reporting.commit_runs import Commit
+from coterie.forge.reporting.rationing import PlannedWrite, count_cost, is_named, plan_writes
 from coterie.forge.reporting.reports import (
     PROVISIONAL_LABEL,
-    RESERVED_WRITES,
     JobReport,
+    add_stand_in,
     is_part_of,
-    limit_to_budget,
     select_updates,
     strip_cause,
 )
 from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annotations, format_summary, truncate_to_bytes
 from coterie.formats.lines import strip_control_characters
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.results import QUORUM_WAIT
 from coterie_protocols.scheduling.tasks.step_records import Annotation
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
@@ -36,12 +40,26 @@ CHECK_ANNOTATIONS_MAX: Final = 50
 ANNOTATION_TITLE_CHARS_MAX: Final = 255
 BRANCHES_MAX: Final = 20
 """With more protected branches, reading their rules would take too many requests, so any name may be required."""
+RULES_AGE_S_MAX: Final = 120.0
+"""How long the branch rules of a repository decide the priority of its statuses before they are read again."""
+RULES_CACHED_MAX: Final = 256
+OVER_BUDGET: Final = "the repository has used its share of the hourly limit on writes"
 COMMENT_MARKER: Final = "<!-- coterie: {} -->"
 """The prefix of a workflow's summary comment, used to find the comment again."""
 _LEVELS: Final = {"error": "failure", "warning": "warning", "notice": "notice"}
 _CONCLUSIONS: Final = {"success": "success", "skipped": "skipped", "failure": "failure", "cancelled": "cancelled"}
 
+RulesCache = BoundedCache[str, tuple[float, Sequence[RequiredCheck] | None]]
+"""The time at which each repository's rules were read, and the result."""
+
 log = structlog.get_logger(__name__)
+
+
+class WriteHeld(Exception):
+    """The budget has no room for a status of this priority. The commit's more important ones have been written."""
+
+    def __init__(self, priority: Priority) -> None:
+        self.priority = priority
 
 
 class ShownStatus(NamedTuple):
@@ -67,15 +85,66 @@ class CommitReport:
     has_duplicate: bool = False
     may_write: Callable[[JobReport, ShownStatus | None], bool] = lambda _report, _shown: True
     quotes_output: bool = False
+    rules: RulesCache = field(default_factory=lambda: RulesCache(RULES_CACHED_MAX))
+    on_written: Callable[[], None] = lambda: None
 
     async def list_updates(self, api: GitHubApi, current: Mapping[str, str]) -> list[JobReport]:
         """Return the reports to show, given the state that the forge has for each context. May raise ApiError."""
-        reports = self.reports
+        reports = add_stand_in(self.reports, self.commit)
         if any(report.as_required() is not report for report in reports):
             rules = await fetch_branch_rules(api, self.commit.repository, BRANCHES_MAX)
             reports = [item.as_required() if is_required(item.context, rules) else item for item in reports]
-        updates = select_updates(reports, current, self.commit, self.has_duplicate)
-        return limit_to_budget(updates, current, api.writes_left)
+        return list(select_updates(reports, current, self.commit, self.has_duplicate))
+
+    async def plan(self, api: GitHubApi, changed: list[JobReport], shown: Mapping[str, str]) -> list[PlannedWrite]:
+        """Return the changed reports that are worth a write, in order. May raise ApiError or WriteHeld."""
+        budget, repository = api.limits.write_budget, self.commit.repository
+        usual = [report for report in changed if not report.is_stand_in or report.context in shown]
+        if not usual or api.writes_left == inf or budget.is_quiet(trio.current_time(), count_cost(usual)):
+            return [(Priority.OPTIONAL, report) for report in usual]
+        rules = await self._read_rules(api)
+        budget.has_required_checks |= any(is_named(report, rules or ()) for report in self.reports)
+        surplus = budget.count_allowed(trio.current_time(), repository, Priority.OPTIONAL)
+        if planned := plan_writes(changed, shown, rules, surplus):
+            self._require_budget(api, planned[0][0])
+        return planned
+
+    async def _read_rules(self, api: GitHubApi) -> Sequence[RequiredCheck] | None:
+        repository = self.commit.repository
+        read_at, rules = self.rules.get(repository, (-inf, None))
+        if read_at + RULES_AGE_S_MAX <= trio.current_time():
+            try:
+                rules = await fetch_branch_rules(api, repository, BRANCHES_MAX)
+            except (ForgeUnreachable, RateLimited):
+                raise
+            except ApiError as error:
+                log.info("cannot read the branch rules", repository=repository, reason=error.message)
+                rules = None
+            self.rules.put(repository, (trio.current_time(), rules))
+        return rules
+
+    def _require_budget(self, api: GitHubApi, priority: Priority) -> None:
+        budget, now = api.limits.write_budget, trio.current_time()
+        if api.writes_left == inf or budget.count_allowed(now, self.commit.repository, priority) > 0:
+            return
+        if priority < Priority.OWED and budget.count_allowed(now, self.commit.repository, Priority.REQUIRED) <= 0:
+            raise RateLimited(OVER_BUDGET, RULES_AGE_S_MAX / 2)  # a member with another account can take over
+        raise WriteHeld(priority)
+
+    async def write(
+        self, api: GitHubApi, planned: PlannedWrite, shown: ShownStatus | None, request: tuple[str, str, object]
+    ) -> None:
+        """Send a method, path and body in their turn, if `may_write` agrees. May raise ApiError or WriteHeld."""
+        (priority, report), budget, commit = planned, api.limits.write_budget, self.commit
+        async with budget.take_turn(priority):
+            self._require_budget(api, priority)
+            if not self.may_write(report, shown):
+                return
+            key, is_pending = (commit.repository, commit.sha, report.context), report.state == "pending"
+            await api.send(*request)
+            if api.writes_left < inf:
+                budget.record_status(trio.current_time(), commit.repository, key, priority, is_pending)
+        self.on_written()
 
     async def describe(self, report: JobReport) -> str:
         """Return a report's description, with the cause of a failure if a member with its steps is reachable."""
@@ -90,7 +159,7 @@ class ReportSender(Protocol):
     api: GitHubApi
 
     async def send(self, commit_report: CommitReport) -> None:
-        """Update the forge to match the report. Raise ApiError on failure."""
+        """Update the forge to match the report. Raise ApiError on failure, or WriteHeld."""
         ...
 
 
@@ -112,22 +181,22 @@ class CommitStatusSender:
             report
             for report in await commit_report.list_updates(self.api, states)
             if current.get(report.context) != (report.state, strip_cause(report.description))
-            and commit_report.may_write(report, current.get(report.context))
         ]
-        if not changed:
-            return
-        comment_url = await self._write_summary_comment(commit_report)
-        for report in changed:
+        comment_url: str | None = None
+        for priority, report in await commit_report.plan(self.api, changed, states):
+            if not commit_report.may_write(report, shown := current.get(report.context)):
+                continue
+            if comment_url is None:
+                comment_url = await self._write_summary_comment(commit_report)
             body = {
                 "state": report.state,
                 "context": report.context,
                 "description": await commit_report.describe(report),
             }
-            if not commit_report.may_write(report, current.get(report.context)):
-                continue
             if url := commit_report.get_run_url(report.run.run) or comment_url:
                 body["target_url"] = url
-            await self.api.send("POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body)
+            request = "POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body
+            await commit_report.write(self.api, (priority, report), shown, request)
 
     async def _write_summary_comment(self, commit_report: CommitReport) -> str:
         """Create or update the comment that summarizes the run with the worst result.
@@ -183,17 +252,22 @@ class CheckRunSender:
             if get_string_at(item, "app", "slug") != ACTIONS_APP  # moved jobs have its names, but cannot edit its runs
         }
         states = {name: item.get("conclusion") or "pending" for name, item in existing.items()}
-        for report in await commit_report.list_updates(self.api, states):
-            body, previous = await self._build_check_run(commit_report, report), existing.get(report.context)
-            if previous and _summarize_check_run(previous) == _summarize_check_run(body):
-                continue
+        changed = [
+            report
+            for report in await commit_report.list_updates(self.api, states)
+            if report.context not in existing or not _is_shown(report, existing[report.context])
+        ]
+        for priority, report in await commit_report.plan(self.api, changed, states):
+            previous = existing.get(report.context)
             shown = ShownStatus(states[report.context], strip_cause(_get_title(previous))) if previous else None
             if not commit_report.may_write(report, shown):
                 continue
+            body, path = await self._build_check_run(commit_report, report), f"/repos/{commit.repository}/check-runs"
             if previous is None or previous.get("status") == "completed":  # GitHub cannot reopen a check run
-                await self.api.send("POST", f"/repos/{commit.repository}/check-runs", {**body, "head_sha": commit.sha})
+                request = "POST", path, {**body, "head_sha": commit.sha}
             else:
-                await self.api.send("PATCH", f"/repos/{commit.repository}/check-runs/{previous['id']}", body)
+                request = "PATCH", f"{path}/{previous['id']}", body
+            await commit_report.write(self.api, (priority, report), shown, request)
 
     async def _build_check_run(self, commit_report: CommitReport, report: JobReport) -> dict[str, Any]:
         run, job, status = report.run, report.job, report.status
@@ -214,7 +288,7 @@ class CheckRunSender:
             },
         }
         if body["status"] == "completed":
-            body["conclusion"] = "failure" if report.is_incomplete and report.state == "error" else _CONCLUSIONS[status]
+            body["conclusion"] = _get_conclusion(report)
         if url := commit_report.get_run_url(run.run):
             body["details_url"] = url
         subject = job or run
@@ -226,12 +300,21 @@ class CheckRunSender:
         return body
 
 
-def _summarize_check_run(check_run: Mapping[str, Any]) -> tuple[object, ...]:
-    """Return the parts of a check run whose change is worth a request."""
-    title = _get_title(check_run)
-    is_provisional, quorum_wait = title.startswith(PROVISIONAL_LABEL), title if title.startswith(QUORUM_WAIT) else ""
+def _get_conclusion(report: JobReport) -> str | None:
+    if report.state == "pending":
+        return None
+    return "failure" if report.is_incomplete and report.state == "error" else _CONCLUSIONS[report.status]
+
+
+def _is_shown(report: JobReport, check_run: Mapping[str, Any]) -> bool:
+    """Return whether a check run matches a report in the parts whose change is worth a request."""
     run = str(check_run.get("external_id")).partition("/")[0]  # a job's ID changes when it is expanded or approved
-    return check_run.get("status"), check_run.get("conclusion"), run, is_provisional, quorum_wait
+    wanted = _get_conclusion(report), report.run.run, _summarize_title(report.description)
+    return (check_run.get("conclusion"), run, _summarize_title(_get_title(check_run))) == wanted
+
+
+def _summarize_title(title: str) -> tuple[bool, str]:
+    return title.startswith(PROVISIONAL_LABEL), title if title.startswith(QUORUM_WAIT) else ""
 
 
 def _get_title(check_run: Mapping[str, Any]) -> str:

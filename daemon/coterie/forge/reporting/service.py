@@ -21,6 +21,7 @@ from coterie.forge.reporting.duties import Duty, OwnerDuty, RepositoryDuty
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.reporter import CommentUpdater, CommitReporter
 from coterie.forge.reporting.senders import ReportSender
+from coterie.forge.reporting.settled import SettledFile
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.node.interface import Node
@@ -60,6 +61,8 @@ class CommitReportingService:
     update_comment: CommentUpdater | None = None
     quotes_output: Callable[[str], bool] = lambda _: False
     budgets: WriteBudgets = field(default_factory=WriteBudgets)
+    settled_file: SettledFile | None = None
+    _restored: frozenset[str] = frozenset()
     _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
     _accounts: ReportingAccounts | None = None
 
@@ -87,6 +90,7 @@ class CommitReportingService:
             str(owner).lower(): owner for owner in (parse_owner(name, os.environ) for name in self.settings.owners)
         }
         scopes: dict[str, trio.CancelScope] = {}
+        self._restored = self.settled_file.load() if self.settled_file else frozenset()
         async with trio.open_nursery() as nursery:
             for owner in owners.values():
                 get_sender = partial(accounts.get_sender, owner)
@@ -102,6 +106,9 @@ class CommitReportingService:
                     )
                 await publish_report_problems(self.node, self.problems())
                 await trio.sleep(REPOSITORY_CHECK_S)
+                if self.settled_file is not None:
+                    digests = (digest for reporter in self._reporters for digest in reporter.settled_digests)
+                    await self.settled_file.save(frozenset(digests))
 
     def _list_added(self) -> set[str]:
         """Return the IDs of the added repositories on forges to which this member has access."""
@@ -135,6 +142,7 @@ class CommitReportingService:
             self.get_run_url,
             self.update_comment,
             self.quotes_output,
+            self._restored,
         )
         self._reporters.append(reporter)
         try:

@@ -1,5 +1,6 @@
 """The statuses that a commit should have, as a function of the clock."""
 
+import hashlib
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
 from math import inf
@@ -27,6 +28,12 @@ class WantedStatuses:
     has_duplicate: bool
     ended_ms: float
     fingerprint: Hashable
+
+    def compute_digest(self, commit: Commit) -> str:
+        """Return a digest that is stable across restarts, or an empty string if the results are not final."""
+        if self.ended_ms == inf or any(report.run.finality == "provisional" for report in self.reports):
+            return ""
+        return hashlib.sha256(ascii((commit, self.fingerprint)).encode()).hexdigest()[:32]
 
 
 def get_ended_ms(run: Run, runs: RunQueries) -> float:

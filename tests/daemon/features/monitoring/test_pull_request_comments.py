@@ -22,8 +22,8 @@ from coterie.features.monitoring.notifications.pull_request_comments import (
 )
 from coterie.features.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
 from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.write_budget import RESERVED_WRITES
 from coterie.forge.hosts import parse_owner
-from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.stimuli import TaskResult

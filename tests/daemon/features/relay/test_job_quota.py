@@ -9,11 +9,10 @@ import trio
 from coterie.forge.client.api import http_client
 from coterie.forge.client.clients import ForgeClients
 from coterie.forge.client.rate_limits import RESERVED_FRACTION
-from coterie.forge.client.write_budget import WriteBudget, WriteBudgets
+from coterie.forge.client.write_budget import RESERVED_WRITES, WriteBudget, WriteBudgets
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.reporting.accounts import ReportingAccounts
-from coterie.forge.reporting.reports import RESERVED_WRITES
 from daemon.features.relay.test_release_tools import open_job
 from daemon.forge.reporting.test_senders import make_report
 from support.fake_forge.forge import FakeForge, make_json_reply
@@ -81,7 +80,7 @@ def test_statuses_alone_cannot_take_all_writes_from_jobs():
     for now in range(450):
         budget.record(now)
     for _ in range(41):
-        times.append(budget.find_job_time(1000, RESERVED_WRITES))
+        times.append(budget.find_job_time(1000))
         budget.record(1000, is_job=True)
     assert times == [1000] * 40 + [3600 + RESERVED_WRITES]
 

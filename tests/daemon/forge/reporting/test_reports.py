@@ -6,10 +6,8 @@ from coterie.cluster.views import JobStepsView, JobTestsView, JobView, RunView, 
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
-    RESERVED_WRITES,
     SUMMARIZED_JOBS_MIN,
     build_reports,
-    limit_to_budget,
     merge_reports,
     strip_cause,
 )
@@ -96,12 +94,6 @@ def test_a_growing_matrix_loses_no_name():
         for count in (SUMMARIZED_JOBS_MIN - 1, SUMMARIZED_JOBS_MIN)
     )
     assert large == {*small, "coterie: ci.yml / test (20)", "coterie: ci.yml"}
-
-
-@pytest.mark.parametrize(("writes_left", "pending"), [(450, 3), (RESERVED_WRITES, 1)])
-def test_results_come_first_when_writes_are_scarce(writes_left, pending):
-    reports = build_reports(replace(RUN, jobs=(JOB, *make_jobs(3, status="queued", ended_at=None))), COMMIT, {})
-    assert [report.state for report in limit_to_budget(reports, {}, writes_left)] == ["success", *["pending"] * pending]
 
 
 @pytest.mark.parametrize(("quotes_output", "cause"), [(True, "error: 42"), (False, "step 'Test' failed")])

@@ -14,8 +14,8 @@ from coterie.features.monitoring.notifications.summarizer import ChangeSummarize
 from coterie.features.monitoring.settings import CommentMode
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, is_denied
+from coterie.forge.client.write_budget import RESERVED_WRITES
 from coterie.forge.reporting.comment_authors import fetch_login, parse_comment
-from coterie.forge.reporting.reports import RESERVED_WRITES
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.replica.queries.interface import ReplicaQueries
