@@ -54,7 +54,7 @@ async def _measure(runs: int) -> list[Figure]:
         await play_day(account, REPOSITORIES, runs)
     delays = list_required_delays(account)
     summaries = [_get_verdict_delay_s(account, push) for push in account.pushes.values()]
-    hours, late = runs * RUN_INTERVAL_S / 3600, sum(delay > DELAY_S_MAX for delay in summaries)
+    hours, late = (runs * RUN_INTERVAL_S + DRAIN_S) / 3600, sum(delay > DELAY_S_MAX for delay in summaries)
     writes, requests = len(account.forge.writes["token"]), len(account.forge.requests)
     pending = sum("pending" in account.get_states(push).values() for push in account.pushes.values())
     return [
