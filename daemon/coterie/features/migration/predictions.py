@@ -11,24 +11,17 @@ from coterie.features import load_entries
 from coterie.features.migration.obstacles import find_token_warnings
 from coterie.features.migration.state import MigrationState
 from coterie.forge.repositories.commit_files import check_out
-from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
-from coterie_protocols.workflow.planning.job_images import pin_images
 
 
 async def predict_failures(state: MigrationState, files: Iterable[str], runner: JobRunner) -> dict[str, list[str]]:
     """Return the warnings for each workflow, including those of a dry run on this machine. May raise UserError."""
-    starter, warnings = state.workflows.starter, dict[str, list[str]]()
-    if not (files := list(files)):
+    jobs, warnings = {file: state.assessments[file].planned_jobs for file in files}, dict[str, list[str]]()
+    if not jobs:
         return warnings
-    images = read_image_record(starter.node.coterie.get_notes(IMAGES_TOPIC)).labels
-    jobs = {
-        file: [(pin_images(submission, images), job) for submission, job in state.assessments[file].planned_jobs]
-        for file in files
-    }
-    for file in files:
+    for file in jobs:
         found = (text for item in jobs[file] for text in find_token_warnings(*item, state.repository))
         warnings[file] = list(dict.fromkeys(found))
-    with create_temporary_tree(starter.staging_dir, "plan-") as temp_dir:
+    with create_temporary_tree(state.workflows.starter.staging_dir, "plan-") as temp_dir:
         tree = await check_out(state.workflows.git, state.refs[state.workflows.subscription.default_ref], temp_dir)
         for inspect in await trio.to_thread.run_sync(partial(load_entries, lambda feature: feature.moved_obstacles)):
             for file, obstacles in (await inspect(jobs, runner, tree)).items():

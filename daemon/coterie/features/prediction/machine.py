@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -19,6 +20,7 @@ from coterie.actions.runner.containers.podman_limits import parse_podman_version
 from coterie.actions.runner.containers.rules import ContainerRules
 from coterie.actions.runner.job_helpers.as_root import list_installed_packages
 from coterie.actions.runner.job_helpers.services.installed import find_missing_package
+from coterie.actions.runner.job_images.store import JobImageStore
 from coterie.actions.runner.jobs.environment import build_base_environment
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
@@ -72,6 +74,12 @@ class Machine:
         if isinstance(self._isolation, IsolationFailed):
             return False
         return self._isolation.confinement.network and self._isolation.plan_job_network() is None
+
+    @cached_property
+    def image_labels(self) -> Collection[str]:
+        """The labels whose jobs run in an image, according to this user's daemon."""
+        directory = self.settings.job_image_dir
+        return JobImageStore(directory).read_index().labels if directory else ()
 
     def has_program(self, name: str) -> bool:
         return shutil.which(name, path=self.search_path) is not None

@@ -29,7 +29,7 @@ from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
-from coterie_protocols.workflow.planning.job_images import list_job_images
+from coterie_protocols.workflow.planning.job_images import select_image_labels
 from coterie_protocols.workflow.planning.run_options import is_other_platform
 from coterie_protocols.workflow.secrets.secret_usage import mentions_token
 from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
@@ -134,7 +134,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             name = action.repository.lower()
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
-    has_image = bool(list_job_images(job.planned.labels, job.submission.options))
+    has_image = bool(select_image_labels(job.planned.labels, capabilities.machine.image_labels))
     found = _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
     yield from (item for item in found if not (has_image and item.kind == "tool"))  # an image's programs are unknown
     permissions, logins = _get_permissions(job), list(filter(_needs_identity, reachable))

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie.actions.runner.job_images.store import ImageIndex
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.cluster.repository_records import read_notes, update_notes
@@ -13,7 +14,6 @@ from coterie.features.migration.command import _print_plan
 from coterie.features.migration.obstacles import RELAYED_SCOPES
 from coterie.features.relay.api.api_routes import ROUTES
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.images import IMAGES_TOPIC, Variant, build_image_notes
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX
 from coterie_protocols.workflow.planning.plan import plan_workflow
@@ -65,7 +65,7 @@ async def test_each_reason_has_a_remedy_that_removes_it(world: World, capsys) ->
 
 async def test_the_plan_warns_about_what_a_dry_run_finds(world: World, tmp_path: Path, capsys, monkeypatch) -> None:
     monkeypatch.setattr("coterie.features.prediction.machine.Machine.has_program", lambda _, name: name != "kubectl")
-    world.service.runner = JobRunner(tmp_path / "jobs", RunnerSettings())
+    world.service.runner = JobRunner(tmp_path / "jobs", RunnerSettings(job_image_dir=tmp_path / "images"))
     world.github.state.push("acme/app", {"deploy.sh": "kubectl apply -f ."})
     push_workflows(
         world,
@@ -82,8 +82,7 @@ async def test_the_plan_warns_about_what_a_dry_run_finds(world: World, tmp_path:
     _print_plan(asdict(await world.migrate("plan")))
     assert re.search(r"nightly.yml .*can move, with warnings\n(?s:.*)nightly.yml: kubectl", capsys.readouterr().out)
 
-    image = {"x64": Variant(f"sha256:{'0' * 64}", f"baf{'a' * 56}", "test")}
-    await world.harness.peer.node.write_notes(IMAGES_TOPIC, build_image_notes("nowhere", image))
+    world.service.runner.job_images.publish(ImageIndex({"nowhere": "id"}))
     assert (await plan(world))["nightly.yml"].warnings == ()
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.containers.job_engine import HELPER_DIRS
+from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, ImageIndex, JobImageStore
 from coterie.features.prediction.doctor import check_container_engine, check_workflows
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
@@ -119,6 +120,14 @@ def test_local_actions_and_the_workflow_environment_are_inspected(
     assert sorted(obstacle["kind"] for obstacle in obstacles) == ["service", "token", "tool"]
     checks = check_workflows(Settings(container_engine="none"), None)
     assert sorted(check.name for check in checks) == ["workflow service", "workflow token", "workflow tool"]
+
+
+def test_the_tools_of_the_machine_do_not_matter_in_an_image(workflow: Path, tmp_path: Path) -> None:
+    workflow.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [run: mvn test]}}")
+    settings = Settings(container_engine="none", data_dir=tmp_path)
+    assert [check.name for check in check_workflows(settings, None)] == ["workflow tool"]
+    JobImageStore(tmp_path / JOB_IMAGES_DIR).publish(ImageIndex({"ubuntu-latest": "id"}))
+    assert [check.level for check in check_workflows(settings, None)] == ["ok"]
 
 
 def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
