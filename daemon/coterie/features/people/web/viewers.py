@@ -19,6 +19,9 @@ PERMISSION_S: Final = 120.0
 RETRY_S: Final = 15.0
 """How often a person's missing and expired permissions are looked up."""
 LOOKUP_S_MAX: Final = 20.0
+"""How long the forge may take to answer for one repository."""
+ROUND_S_MAX: Final = 45.0
+"""The same for all of them. With PERMISSION_S and RETRY_S, this ends a lost permission within three minutes."""
 PEOPLE_MAX: Final = 1024
 
 log = structlog.get_logger(__name__)
@@ -72,12 +75,16 @@ class PermissionCache:
     async def _look_up(self, person: Person, entry: _Entry) -> Viewer:
         names, now = {item.id: item.name for item in self._replica.coterie.repositories}, trio.current_time()
         entry.answers = answers = {id_: item for id_, item in entry.answers.items() if id_ in names and now < item[1]}
-        with trio.move_on_after(LOOKUP_S_MAX):
+        with trio.move_on_after(LOOKUP_S_MAX) as scope:
             for id_ in names.keys() - answers.keys():
                 try:
                     answers[id_] = await self._people.fetch_permission(person, id_), now + PERMISSION_S
                 except UserError as error:
                     log.warning("cannot look up a permission", name=names[id_], reason=error.message, hint=error.hint)
+                else:
+                    scope.deadline = min(trio.current_time() + LOOKUP_S_MAX, now + ROUND_S_MAX)
+        if scope.cancelled_caught:
+            log.warning("the forge is slow to tell permissions", login=person.login, missing=len(names) - len(answers))
         return Viewer(
             person=person,
             readable=frozenset(id_ for id_, (permission, _) in answers.items() if permission != "none"),
