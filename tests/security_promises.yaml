@@ -794,6 +794,15 @@
         - test_a_recorded_url_gets_a_token_only_if_this_machine_allows_its_host
         - test_a_rewritten_record_does_not_redirect_the_token
     - promise: >-
+        A repository that begins to match a [pattern](../guides/organization.md) waits for an admin. With `--auto`, that
+        still holds for public repositories, forks and recreated ones, and a removed one stays removed.
+      tests:
+        - test_a_new_repository_waits_for_an_admin_and_then_gets_the_patterns_options
+        - test_auto_adds_only_new_private_repositories_that_are_not_forks
+        - test_a_recreated_repository_waits_and_a_removed_one_stays_removed
+        - test_a_shared_pattern_is_scanned_by_servers_but_changed_only_by_admins
+        - test_a_removal_outlasts_a_machine_that_added_the_repository_without_knowing_of_it
+    - promise: >-
         A GitHub App's key is encrypted only for the machines to which an admin gives it, and is not a secret that jobs
         can name.
       tests:

@@ -16,9 +16,11 @@ from coterie.cluster.triggers.views import (
     InputsView,
     InputView,
     OutcomeView,
+    PatternView,
     RegistrationView,
     RepositoryView,
     ScheduleView,
+    WaitingRepositoryView,
 )
 from coterie.features.migration.views import (
     ComparisonView,
@@ -78,6 +80,8 @@ DISCOVERY = DiscoveryView(
     webhook=WebhookView("127.0.0.1:8099", 3, 1, "2026-11-21T12:00:00.000Z", ""),
 )
 APP = RepositoryView("/srv/app", "acme/app", ("main",), "main", 3, "2026-11-21T12:00:00.000Z", "")
+WAITING = WaitingRepositoryView("github.com/acme/new", "it is new", "coterie repository add github.com/acme/new")
+PATTERN = PatternView("github.com/acme/*", False, False, "office", (), (WAITING,))
 
 
 class FakeTriggers:
@@ -90,6 +94,7 @@ class FakeTriggers:
         self.events: list[TriggerRequest] = []
         self.added: list[tuple[str, str, bool | None]] = []
         self.discovery = DISCOVERY
+        self.patterns: tuple[PatternView, ...] = ()
 
     def status(self) -> DiscoveryView:
         return self.discovery
@@ -147,6 +152,12 @@ class FakeTriggers:
         view = self.directories[location] = replace(APP, directory=location, repository=name, branches=(), mode="added")
         self.comment_commands = comment_commands
         return view
+
+    async def add_pattern(self, *_: object) -> PatternView:
+        return PATTERN
+
+    def list_patterns(self) -> tuple[PatternView, ...]:
+        return self.patterns
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         locations = [location for location, view in self.directories.items() if name in (location, view.repository)]

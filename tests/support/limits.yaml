@@ -195,7 +195,8 @@ Polling and events:
   coterie.forge.sync.added_poller:PUBLIC_HOST_INTERVAL_S:
     Polling interval on github.com, codeberg.org and gitea.com, unless `github.interval_s` is set
   coterie.forge.sync.service:DISCOVERY_INTERVAL_S:
-    Polling interval for the owners in `github.owners`, unless `github.interval_s` is set
+    Polling interval for patterns and for the owners in `github.owners`, unless `github.interval_s` is set
+  coterie.forge.sync.added_list:ADDED_MAX: Repositories that a pattern matches, or that one machine adds for itself
   coterie.forge.sync.added_poller:STALL_S: Duration of a poll after which another machine takes over an added repository
   coterie.forge.sync.poller:STALL_S: Time without progress after which another machine takes over an owner
   coterie.cluster.singleton_tasks:REJECTIONS_MAX:
@@ -318,6 +319,8 @@ Sign-in, run links and badges:
   coterie.features.people.web.sessions:SESSION_S: Duration of a session
   coterie.features.people.web.viewers:PERMISSION_S:
     Interval between lookups of a person's permission for a repository or a deployment
+  coterie.features.people.web.viewers:ROUND_S_MAX:
+    Wait for all of a person's permissions. The remaining repositories appear after a later request.
   coterie.features.people.web.server:CONNECTIONS_MAX: Connections. Above this, the oldest is closed.
   coterie.features.people.web.server:BODY_BYTES_MAX: Size of a request's body (status 413)
   coterie.features.people.web.limits:CLIENT_REQUESTS_PER_S: Requests of a person or link (status 429)

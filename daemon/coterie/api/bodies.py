@@ -128,6 +128,18 @@ class AddRepositoryBody(_Body):
     shared: bool = False
 
 
+class AddPatternBody(AddRepositoryBody):
+    """A pattern to add, such as `acme/*`, with the token and the options for its repositories.
+
+    With `auto`, new private repositories that are not forks need no admin. The repositories of a pattern that is first
+    added with `migration` start without running workflows.
+    """
+
+    name: Literal[""] = ""
+    auto: bool | None = None
+    migration: bool = False
+
+
 class SharedSettingBody(_Body):
     """A setting to share, with its value as words of a command line. Without `values`, it is no longer shared."""
 

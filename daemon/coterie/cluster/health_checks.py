@@ -20,6 +20,7 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
+from coterie.formats.findings import group_findings
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.node.network.path_advice import RELAY_HINT, Member
 from coterie.node.network.report import NetworkReport
@@ -32,6 +33,7 @@ CLOCK_SKEW_WARN_S: Final = SKEW_TOLERANCE_MS / 1000
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""
 
 GITHUB_STATUS_HINT: Final = "run `coterie github status`"
+REPOSITORY_LIST_HINT: Final = "see: coterie repository list"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,19 +87,7 @@ class HealthChecks:
         if self.triggers is not None:
             yield from self._check_secrets(self.triggers)
             yield from self._check_local_secrets(self.triggers) if status.members > 1 else ()
-            outages = self.triggers.find_outages()
-            for name, problem in outages.items():
-                yield CheckView("repositories", "fail", f"{name}: {problem}", "see: coterie repository list")
-            if self.triggers.forge_status is not None:
-                yield from check_repositories(self.triggers.forge_status.status(), outages)
-            for repository in self.triggers.repositories.list_repositories():
-                for warning in repository.warnings:
-                    if warning == outages.get(repository.repository):
-                        continue
-                    message = f"{repository.repository}: {warning}"
-                    yield CheckView(
-                        "repositories", "warn", message, "follow that advice; it is checked again within an hour"
-                    )
+            yield from _check_added(self.triggers)
         yield from self._check_environments(members)
         yield from self._check_patterns()
         for check in self.feature_checks:
@@ -218,6 +208,24 @@ class HealthChecks:
             yield CheckView("local secrets", "warn", message, "run `coterie secret share NAME --repository REPO`")
 
 
+def _check_added(triggers: TriggerServices) -> Iterator[CheckView]:
+    """Report each finding once, with the repositories that have it."""
+    outages, patterns = triggers.find_outages(), triggers.repositories.list_patterns()
+    yield from _group_checks("fail", outages.items(), REPOSITORY_LIST_HINT)
+    if triggers.forge_status is not None:
+        yield from check_repositories(triggers.forge_status.status(), outages)
+    warnings = ((item.repository, text) for item in triggers.repositories.list_repositories() for text in item.warnings)
+    fix = "follow that advice; it is checked again within an hour"
+    yield from _group_checks("warn", ((name, text) for name, text in warnings if text != outages.get(name)), fix)
+    findings = [(item.pattern, problem) for item in patterns for problem in item.problems]
+    findings += [(item.repository, "waiting for an admin") for pattern in patterns for item in pattern.waiting]
+    yield from _group_checks("warn", findings, REPOSITORY_LIST_HINT)
+
+
+def _group_checks(level: Literal["warn", "fail"], findings: Iterable[tuple[str, str]], fix: str) -> list[CheckView]:
+    return [CheckView("repositories", level, line, fix) for line in group_findings(findings)]
+
+
 def _list_restricted(environments: Sequence[EnvironmentView]) -> set[str]:
     """Return the environments whose rules for all repositories keep out some pushes. `--protected` alone does not."""
     return {
@@ -325,9 +333,8 @@ def check_repositories(discovery: DiscoveryView, outages: Collection[str] = ()) 
     sources = [(view.owner, view.problem) for view in discovery.owners]
     sources += [(view.repository, view.problem) for view in discovery.repositories]
     sources += [(view.address, view.problem) for view in (discovery.webhook,) if view is not None]
-    for source, problem in sources:
-        if problem and source not in outages:
-            yield CheckView("repositories", "warn", f"{source}: {problem}", GITHUB_STATUS_HINT)
+    findings = ((source, problem) for source, problem in sources if problem and source not in outages)
+    yield from _group_checks("warn", findings, GITHUB_STATUS_HINT)
     if sources and not outages and not any(problem for _, problem in sources):
         yield CheckView("repositories", "ok", "all were polled successfully")
     for queue in discovery.runner_queues:

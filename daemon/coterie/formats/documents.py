@@ -616,8 +616,28 @@ class RepositoryDocument(TypedDict):
     schema: Literal["coterie.repository/1"]
 
 
+class WaitingRepositoryDocument(TypedDict):
+    repository: str
+    reason: str
+    command: str
+
+
+class PatternDocument(TypedDict):
+    pattern: str
+    is_automatic: bool
+    is_shared: bool
+    polled_by: str
+    problems: list[str]
+    waiting: list[WaitingRepositoryDocument]
+    selected: NotRequired[dict[str, str]]
+    removed: NotRequired[list[str]]
+    notes: NotRequired[list[str]]
+    schema: Literal["coterie.repository-pattern/1"]
+
+
 class RepositoriesDocument(TypedDict):
     repositories: list[RepositoryDocument]
+    patterns: NotRequired[list[PatternDocument]]
     schema: Literal["coterie.repositories/1"]
 
 

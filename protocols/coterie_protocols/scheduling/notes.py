@@ -124,6 +124,9 @@ class NoteIndex:
                     if is_newer and is_note_authorized(header, topic, key, value.text, authority):
                         yield header
 
+    def list_topics(self) -> list[str]:
+        return list(self._notes)
+
     def get_topic(self, topic: str, authority: Authority) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""
         values = {key: self.get(topic, key, authority) for key in self._notes.get(topic, {})}

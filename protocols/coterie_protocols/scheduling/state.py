@@ -566,6 +566,10 @@ class State:
         """Return the notes of a topic by key."""
         return self._notes.get_topic(topic, self.authority)
 
+    def list_note_topics(self) -> list[str]:
+        """Return the topics that may have notes."""
+        return self._notes.list_topics()
+
     def find_notes_missing_from(self, other: "State") -> Iterable[Header]:
         """Return the events of the notes that `other` would accept, but has neither received nor seen replaced."""
         return self._notes.find_missing_from(other._notes, other.authority)

@@ -1,5 +1,7 @@
 """The routes for registered workflows, triggers and repositories."""
 
+from dataclasses import fields
+
 from coterie.api import bodies
 from coterie.api.routing import DASHBOARD, READER, WRITER, Routes
 from coterie.api.uploads import Uploads
@@ -56,7 +58,7 @@ def _add_registration_routes(
 def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) -> None:
     def build_listing(registered: bool = False) -> views.RepositoriesView:
         listed = (view for view in service.list_repositories() if registered or view.mode != "registered")
-        return views.RepositoriesView(tuple(listed))
+        return views.RepositoriesView(tuple(listed), service.list_patterns())
 
     @routes.get("/v1/repositories", DASHBOARD)
     async def repositories(registered: bool = False) -> views.RepositoriesView:
@@ -90,9 +92,15 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
             body.share_workflows,
         )
 
+    @routes.post("/v1/repositories/patterns", status=201)
+    async def add_pattern(body: bodies.AddPatternBody) -> views.PatternView:
+        """Add or update a pattern, and list the repositories that the client should then add. Only for admins."""
+        options = views.AddOptions(**{field.name: getattr(body, field.name) for field in fields(views.AddOptions)})
+        return await service.add_pattern(body.location, body.token, options, body.auto, body.shared, body.migration)
+
     @routes.post("/v1/repositories/delete")
     async def remove(body: bodies.RemoveRepositoryBody) -> views.RepositoriesView:
-        """Remove a repository from the coterie, and list the remaining ones."""
+        """Remove a repository or a pattern from the coterie, and list the remaining ones."""
         await service.remove(body.repository, is_local=body.local)
         return build_listing()
 

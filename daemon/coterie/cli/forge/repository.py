@@ -6,13 +6,23 @@ from typing import Final
 import click
 
 from coterie.cli.forge.locations import read_token, resolve_location
+from coterie.cli.forge.patterns import (
+    add_pattern,
+    apply_to_each,
+    has_wildcard,
+    list_waiting,
+    print_findings,
+    print_left_out,
+    require_success,
+)
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table, print_text
 from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import GIT_TIMEOUT_S, Client
-from coterie.formats.documents import RepositoriesDocument, RepositoryDocument
+from coterie.client.calls.connection import Body
+from coterie.formats.documents import PatternDocument, RepositoriesDocument, RepositoryDocument
 
 _BRANCHES_BY_MODE: Final = {"discovered": "allowed", "registered": "none"}
 
@@ -28,9 +38,14 @@ def repository() -> None:
 
 @repository.command("add", epilog="Example:  coterie repository add https://git.example.org/acme/app")
 @daemon_options
-@click.argument("location", metavar="[URL|PATH]", required=False)
+@click.argument("location", metavar="[URL|PATH|PATTERN]", required=False)
 @click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
 @click.option("--shared", is_flag=True, help="Give the repository and its token or App key to all servers.")
+@click.option(
+    "--auto/--no-auto",
+    default=None,
+    help="With a pattern, add new private repositories that are not forks without waiting for an admin  [default: off]",
+)
 @click.option(
     "--pull-request-target/--no-pull-request-target",
     default=None,
@@ -66,6 +81,7 @@ def add(
     location: str | None,
     with_token: bool,
     shared: bool,
+    auto: bool | None,
     pull_request_target: bool | None,
     comment_commands: bool | None,
     default_permissions: str | None,
@@ -80,9 +96,17 @@ def add(
 
     Inside a clone, the default is its origin. With --shared, every present and future server can take over the polling.
     Later repositories of the same owner get the same token, and a new token replaces it for all of them.
+
+    A quoted pattern such as 'acme/*' adds every matching repository. Those that match later wait until an admin adds
+    them by name, and then get the pattern's token and options.
     """
+    location = resolve_location(location)
+    if name and has_wildcard(location):
+        raise click.UsageError("only a directory can be given a name")
+    if auto is not None and not has_wildcard(location):
+        raise click.UsageError("--auto needs a pattern, such as 'acme/*'")
     request = {
-        "location": resolve_location(location),
+        "location": location,
         "name": name,
         "token": read_token() if with_token else "",
         "pull_request_target": pull_request_target,
@@ -94,6 +118,9 @@ def add(
         **({} if share_workflows is None else {"share_workflows": share_workflows}),
     }
     client = get_client(socket)
+    if has_wildcard(location):
+        _add_matching(client, add_pattern(client, {**request, "auto": auto}), request, as_json)
+        return
     document: RepositoryDocument = client.post("/v1/repositories/add", request, timeout_s=GIT_TIMEOUT_S)
     refresh_recorded_names(client)
     if as_json:
@@ -128,6 +155,34 @@ def add(
     _print_readable_secrets(client, document)
 
 
+def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_json: bool) -> None:
+    urls = pattern.get("selected", {})
+
+    def add_one(name: str) -> RepositoryDocument:
+        body = {**request, "location": urls[name]}
+        document: RepositoryDocument = client.post("/v1/repositories/add", body, timeout_s=GIT_TIMEOUT_S)
+        if not as_json:
+            print_raw(name)
+        return document
+
+    failures: dict[str, str] = {}
+    added = apply_to_each(urls, add_one, failures)
+    if as_json:
+        print_json({**pattern, "repositories": list(added.values()), "failures": failures})
+    else:
+        print_left_out(pattern)
+        print_findings(((name, text) for name, item in added.items() for text in _list_warnings(item)), "warning: ")
+        public = "public, so approved pull requests from forks run on any machine, in the strict sandbox"
+        print_findings((name, public) for name, item in added.items() if item["is_public"])
+        print_message("anyone who can push to one of them can read its secrets, and those for all repositories")
+        print_message(
+            "anyone who can create a private repository there can read the secrets for the pattern and for all"
+            if pattern["is_automatic"]
+            else "new repositories will wait for an admin; see: coterie repository list"
+        )
+    require_success(failures, len(urls))
+
+
 def _print_warnings(document: RepositoryDocument) -> None:
     for warning in _list_warnings(document):
         print_message(f"warning: {warning}")
@@ -148,7 +203,8 @@ def _list_warnings(document: RepositoryDocument) -> list[str]:
 def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
     """Remove a repository from the coterie, and end its schedules.
 
-    REPOSITORY is a name from `coterie repository list`, a URL or a path. Past runs are kept.
+    REPOSITORY is a name from `coterie repository list`, a URL or a path. Past runs are kept, and no pattern adds it
+    again. Removing a pattern keeps the repositories that it has added.
     """
     target = resolve_location(name) if name.startswith((".", "~")) else name
     client = get_client(socket)
@@ -159,6 +215,8 @@ def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
         print_json(document)
     else:
         print_message(f"this machine no longer accesses {name}" if local else f"{name} was removed")
+        if has_wildcard(target):
+            print_message("its repositories stay until you remove each of them")
 
 
 @repository.command(
@@ -243,16 +301,25 @@ def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
 @daemon_options
 @click.option("--all", "registered", is_flag=True, help="Include repositories that have only registered workflows.")
 def list_(socket: Path | None, as_json: bool, registered: bool) -> None:
-    """List the repositories of the coterie, and their problems."""
+    """List the repositories and patterns of the coterie, their problems, and the repositories that wait."""
     document = get_client(socket).repositories(registered=registered)
     if as_json:
         print_json(document)
         return
-    if not document["repositories"]:
+    patterns = document.get("patterns", [])
+    if not document["repositories"] and not patterns:
         print_message("no repositories are watched or added; add one with: coterie repository add URL")
         return
     headings = ["repository", "default branch", "branches", "mode", "polled by", "last polled", "directory"]
-    print_table(headings, [_format_row(item) for item in document["repositories"]])
+    rows = [_format_row(item) for item in document["repositories"]]
+    for pattern in patterns:
+        mode = "pattern, auto" if pattern["is_automatic"] else "pattern"
+        rows.append([pattern["pattern"], "", "", mode, pattern["polled_by"], "", ""])
+        rows += [[item["repository"], "", "", "waiting", "", "", ""] for item in pattern["waiting"]]
+    print_table(headings, rows)
+    for pattern in patterns:
+        for line in (*(f"{pattern['pattern']}: {text}" for text in pattern["problems"]), *list_waiting(pattern)):
+            print_text(line)
     for item in document["repositories"]:
         prefix = f"{item['repository']}: "
         for warning in _list_warnings(item):

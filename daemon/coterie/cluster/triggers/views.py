@@ -1,7 +1,7 @@
 """API views and service protocols for registered workflows and repositories."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
@@ -148,10 +148,52 @@ class RepositoryView:
 
 
 @dataclass(frozen=True, slots=True)
+class AddOptions:
+    """The options of `coterie repository add` that a pattern passes on to its repositories. None means not given."""
+
+    pull_request_target: bool | None = None
+    default_permissions: Literal["read", "write"] | None = None
+    comment_commands: bool | None = None
+    reuse_results: bool | None = None
+    share_workflows: bool | None = None
+    workflows: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingRepositoryView:
+    """A repository that matches a pattern, why it has not been added, and the command with which an admin adds it."""
+
+    repository: str
+    reason: str
+    command: str
+
+
+@dataclass(frozen=True, slots=True)
+class PatternView:
+    """A pattern of repositories. If it `is_automatic`, new private ones that are not forks do not wait.
+
+    Only the response to a request that adds it has the last three fields. `selected` has the URL of each repository
+    that the client should now add, by name. `removed` are those that stay removed, and `notes` say what was shared.
+    """
+
+    pattern: str
+    is_automatic: bool
+    is_shared: bool
+    polled_by: str
+    problems: tuple[str, ...]
+    waiting: tuple[WaitingRepositoryView, ...]
+    selected: Mapping[str, str] = field(default_factory=dict[str, str])
+    removed: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    schema: Literal["coterie.repository-pattern/1"] = "coterie.repository-pattern/1"
+
+
+@dataclass(frozen=True, slots=True)
 class RepositoriesView:
-    """The repositories of the coterie."""
+    """The repositories of the coterie, and its patterns."""
 
     repositories: tuple[RepositoryView, ...]
+    patterns: tuple[PatternView, ...] = ()
     schema: Literal["coterie.repositories/1"] = "coterie.repositories/1"
 
 
@@ -207,6 +249,16 @@ class RepositoryOperations(Protocol):
 
         If there are `files`, only those workflows run. With `is_shared`, all servers get its credentials.
         """
+        ...
+
+    async def add_pattern(
+        self, text: str, token: str, options: AddOptions, is_automatic: bool | None, is_shared: bool, is_migration: bool
+    ) -> PatternView:
+        """Add or update a pattern, without adding its repositories."""
+        ...
+
+    def list_patterns(self) -> tuple[PatternView, ...]:
+        """Return all patterns, ordered by name."""
         ...
 
     async def remove(self, name: str, *, is_local: bool) -> None:

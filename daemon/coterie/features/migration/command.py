@@ -9,6 +9,7 @@ import click
 from coterie.cli.cluster.membership import confirm
 from coterie.cli.forge.app import set_up_app
 from coterie.cli.forge.locations import read_token, resolve_location
+from coterie.cli.forge.patterns import has_wildcard
 from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
@@ -16,6 +17,7 @@ from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import GIT_TIMEOUT_S, Client
 from coterie.client.calls.connection import Body, StreamEnded
 from coterie.features.migration.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
+from coterie.features.migration.organization import OrganizationMigration
 from coterie.formats.humanize import format_duration
 from coterie_protocols.errors import UserError
 
@@ -36,7 +38,7 @@ _ADVICE: Final[dict[_Advice, str]] = {
 @click.command("migrate", epilog="Example:  coterie repository migrate acme/app --move -w ci.yml")
 @config_option
 @daemon_options
-@click.argument("location", metavar="[URL]", required=False)
+@click.argument("location", metavar="[URL|PATTERN]", required=False)
 @click.option("--shadow", is_flag=True, help="Run workflows beside the forge's, without secrets, writes or statuses.")
 @click.option("--move", is_flag=True, help="Disable workflows on the forge, and run them on the coterie.")
 @click.option("--undo", is_flag=True, help="Give moved workflows back to the forge, and end shadow runs.")
@@ -65,24 +67,34 @@ def migrate(
 
     Without an option, show which workflows can move, the secrets to set, the required checks and the results of shadow
     runs, and import variables and environment rules. Inside a clone, the default repository is its origin.
+
+    With a quoted pattern such as 'acme/*', apply the step to every matching repository, and show one row for each.
     """
     steps = [name for name, is_given in (("shadow", shadow), ("move", move), ("undo", undo)) if is_given]
     if len(steps) > 1:
         raise click.UsageError("pass only one of --shadow, --move and --undo")
     if app and with_token:
         raise click.UsageError("pass only one of --app and --with-token")
+    location = resolve_location(location)
+    if app and has_wildcard(location):
+        raise click.UsageError("--app takes one repository; for a pattern, first run `coterie github app OWNER`")
     if app:
-        set_up_app(resolve_location(location), socket, config)
+        set_up_app(location, socket, config)
     step, client = steps[0] if steps else "plan", get_client(socket)
     token = read_token() if with_token else ""
     request: dict[str, object] = {
-        "location": resolve_location(location),
+        "location": location,
         "token": token,
         "step": step,
         "workflows": files,
     }
     if shared:  # an older daemon rejects the key
         request["shared"] = True
+    if has_wildcard(location):
+        migration = OrganizationMigration(client, request, files)
+        if migration.run(yes=yes, allows_unset_secrets=allow_unset_secrets, as_json=as_json) and step in _NEXT:
+            print_message(_NEXT[step])
+        return
     if step in ("move", "undo") and not yes:
         preview = _send_step(client, {**request, "dry_run": True})
         if preview["chosen"] or preview["changes"]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import httpx
 
 from coterie.forge.client.api import GitHubApi
-from coterie.forge.client.responses import APP_SOURCE, ApiError
+from coterie.forge.client.responses import APP_SOURCE, ApiError, ApiResponse
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
 from coterie_protocols.errors import UserError
@@ -64,7 +64,7 @@ class AppKey:
         return host.dialect.has_apps and self.server_url in ("", host.web)
 
     async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
-        """Return an installation token for the repository's owner. `repository` may also be an organization.
+        """Return an installation token for the repository's owner. `repository` may also be an owner.
 
         Raise ApiError if the App is not installed for the repository.
         """
@@ -162,13 +162,21 @@ def _parse_private_key(data: bytes) -> object:
     return serialization.load_der_private_key(base64.b64decode(block["body"]), password=None)
 
 
+async def _fetch_installation(api: GitHubApi, name: str) -> ApiResponse:
+    """`name` is a repository, an organization or a user."""
+    try:
+        return await api.get(f"/{'repos' if '/' in name else 'orgs'}/{name}/installation")
+    except ApiError as error:
+        if "/" in name or error.status != 404:
+            raise
+    return await api.get(f"/users/{name}/installation")
+
+
 async def _request_installation_token(
     api: GitHubApi, repository: str, permissions: Mapping[str, str] | None = None
 ) -> Installation:
     try:
-        with (
-            await api.get(f"/{'repos' if '/' in repository else 'orgs'}/{repository}/installation")
-        ).read() as document:
+        with (await _fetch_installation(api, repository)).read() as document:
             installation, available = int(document["id"]), dict(document.get("permissions") or {})
     except ApiError as error:
         if error.status == 404:

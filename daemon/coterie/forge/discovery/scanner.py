@@ -54,7 +54,10 @@ class TagCache:
 
 
 class RepositoryScanner:
-    """The repositories of one owner as of the last scan. Scanners may share a tag cache."""
+    """The repositories of one owner as of the last scan. Scanners may share a tag cache.
+
+    Without `reads_files`, the results have no workflows, and cost only the listing.
+    """
 
     def __init__(
         self,
@@ -62,8 +65,10 @@ class RepositoryScanner:
         owner: str,
         tag_cache: TagCache | None = None,
         clock: Callable[[], float] = trio.current_time,
+        *,
+        reads_files: bool = True,
     ) -> None:
-        self.api = api
+        self.api, self._reads_files = api, reads_files
         self.results: dict[int, ScanResult] = {}
         self._tag_cache = tag_cache or TagCache()
         self._clock = clock
@@ -106,8 +111,9 @@ class RepositoryScanner:
         is_full_scan = now >= self._full_scan_at
         push_times: dict[int, str] = {}
         changed: list[ScanResult] = []
+        is_first = self._reads_files and not self.results
         async with aclosing(
-            self._source.iter_pages("newest" if not is_full_scan else "whole" if self.results else "first")
+            self._source.iter_pages("newest" if not is_full_scan else "first" if is_first else "whole")
         ) as pages:
             async for page in pages:
                 push_times |= {repository.id: repository.pushed_at for repository in page}
@@ -138,6 +144,8 @@ class RepositoryScanner:
 
         Files are fetched only if the listing did not include them.
         """
+        if not self._reads_files:
+            repositories = [replace(repository, files=()) for repository in repositories]
         files = {repository.id: repository.files for repository in repositories if repository.files is not None}
         to_fetch = []
         for repository in repositories:

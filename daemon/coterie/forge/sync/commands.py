@@ -4,6 +4,7 @@ import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 import trio
 
@@ -27,15 +28,19 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.listing import WARNINGS
-from coterie.forge.sync.locations import Location, locate
+from coterie.forge.sync.locations import Location, locate, normalize_location
+from coterie.forge.sync.patterns import Pattern, find_pattern, record_origin
 from coterie.forge.sync.poller import build_cursors
 from coterie.forge.sync.shared_repositories import SharedEntry
-from coterie.forge.sync.sharing import plan_sharing
+from coterie.forge.sync.sharing import Sharing, plan_sharing
 from coterie_protocols.dialects import DIALECTS
-from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
+from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.secrets.secret_validation import BadValue
 from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
+
+_SHARED_NOTE: Final = "shared with the servers, like its pattern"
 
 
 @dataclass(slots=True)
@@ -62,12 +67,14 @@ class RepositoryCommands:
         is_shared: bool = False,
         share_workflows: bool | None = None,
         notes: list[str] | None = None,
+        check_automatic: Callable[[Repository], None] | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
         If there are `files`, only those workflows run from now on, besides any that were migrated. `initial_modes`
         apply only if the repository has not been added yet. With `is_shared`, the servers get access too, and `notes`
-        receives a description of what they got. Raise UserError on failure.
+        receives a description of what they got. A new repository has the credential and the options of its pattern
+        by default. If no person chose it, `check_automatic` may refuse it. Raise UserError on failure.
         """
         added, sync = self.poller.added, self.poller.sync
         node = added.node
@@ -83,11 +90,37 @@ class RepositoryCommands:
             if (entry := added.get_given_entry(record.id)) and entry.host_type in DIALECTS
         ]
         siblings = [item for item in known if is_shared and isinstance(item.entry, SharedEntry) and item.entry.token]
+        pattern, offer = self._find_pattern(text)
+        if offer is not None and all(item.repository.name != offer.repository.name for item in known):
+            text, known = offer.repository.name, [offer, *known]
         location = await locate(text, name, token, node.me, added.clients, known, siblings)
         async with self._lock:
             recorded, stored = node.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
             entry, sharing = replace(location.entry, token=token or (stored.token if stored else "")), None
-            if is_shared:
+            is_new = recorded is None or recorded.mode != "added"
+            if check_automatic is not None:
+                check_automatic(location.repository)
+            if is_new and pattern and offer and matches_pattern(pattern.name, location.repository.name):
+                options = pattern.options
+                pull_request_target = (
+                    options.pull_request_target if pull_request_target is None else pull_request_target
+                )
+                comment_commands = options.comment_commands if comment_commands is None else comment_commands
+                reuse_results = options.reuse_results if reuse_results is None else reuse_results
+                share_workflows = options.share_workflows if share_workflows is None else share_workflows
+                default_permissions = default_permissions or options.default_permissions
+                files = files or options.workflows
+                if pattern.is_migration and not files:
+                    initial_modes = {OTHERS: "off"}
+                if files or initial_modes:
+                    require_support(node)
+                if not token:
+                    entry = replace(offer.entry, id=entry.id, host_id=entry.host_id)
+            if isinstance(entry, SharedEntry):
+                if (share := added.shared.shares.get(pattern.id if pattern else "")) is None:
+                    raise TryLater("its pattern has just been removed", "repeat the command")
+                sharing = Sharing(entry, added.shared.app if share.app else None, (), (_SHARED_NOTE,))
+            elif is_shared:
                 chosen = replace(location, entry=entry if entry.token else location.entry)
                 sharing = await plan_sharing(added, chosen)
                 entry = sharing.entry
@@ -112,7 +145,8 @@ class RepositoryCommands:
             try:
                 subscription = await added.subscribe(repository, entry)
                 git = await subscription.fetch(())
-                modes = await _select_workflows(subscription, git, files) if files else {}
+                optional = pattern.options.workflows if pattern else ()
+                modes = await _select_workflows(subscription, git, files, optional) if files else {}
                 if initial_modes and recorded is not None and recorded.mode == "discovered":
                     await _require_untagged(subscription, git)
             except UserError:
@@ -126,7 +160,7 @@ class RepositoryCommands:
                 await trio.to_thread.run_sync(added.entries.remove, entry.id)
                 if notes is not None:
                     notes += sharing.notes
-            is_new = recorded is None or recorded.mode != "added"
+            await record_origin(node, repository.id, is_automatic=check_automatic is not None)
             await write_modes(added.node, repository.id, (initial_modes if is_new else None) or modes)
             if recorded is not None and recorded.mode == "discovered":  # continue where discovery stopped
                 cursors = build_cursors(added.node, recorded.name).read()
@@ -142,6 +176,16 @@ class RepositoryCommands:
             self.poller.poll_now(repository)  # a rate limit of the previous token no longer applies
             self.on_access(repository)
             return state.subscription.repository
+
+    def _find_pattern(self, text: str) -> tuple[Pattern | None, Location | None]:
+        """Return a repository's pattern, and its name with the pattern's credential if this admin has that."""
+        added, name = self.poller.added, normalize_location(text)
+        pattern = find_pattern(added.shared.patterns.values(), name)
+        entry = (added.shared.entries.get(pattern.id) or added.entries.get(pattern.id)) if pattern else None
+        if pattern is None or entry is None or not added.node.local.may("admin"):
+            return pattern, None
+        full_name = f"{pattern.owner}/{name.rpartition('/')[2]}"
+        return pattern, Location(replace(pattern.as_repository(), name=name, full_name=full_name), entry)
 
     def _choose_comment_commands(self, new: Repository, recorded: Repository | None, choice: bool | None) -> Repository:
         if choice and new.host_type not in DIALECTS:
@@ -259,10 +303,15 @@ async def _require_untagged(subscription: Subscription, git: GitRepository) -> N
         )
 
 
-async def _select_workflows(subscription: Subscription, git: GitRepository, files: Sequence[str]) -> dict[str, str]:
-    """Return the changes to the modes after which only `files` run, or all workflows if they include OTHERS."""
+async def _select_workflows(
+    subscription: Subscription, git: GitRepository, files: Sequence[str], optional: Sequence[str]
+) -> dict[str, str]:
+    """Return the changes to the modes after which only `files` run, or all workflows if they include OTHERS.
+
+    The `optional` files need not exist.
+    """
     existing, names = list(await _read_default_workflows(subscription, git)), set(map(get_file_name, files))
-    for name in sorted(names.difference(existing, [OTHERS])):
+    for name in sorted(names.difference(existing, [OTHERS], map(get_file_name, optional))):
         raise NotFound(f"the default branch has no workflow {name}", suggest_names(name, existing))
     modes = subscription.read_modes()
     changes = {name: "" for name, mode in modes.items() if mode not in ("moved", "shadow")}

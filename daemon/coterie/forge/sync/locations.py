@@ -1,7 +1,8 @@
 """Identifies the repository at a URL or path that a user gave to `coterie repository add`."""
 
 import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -19,7 +20,7 @@ from coterie.forge.credentials.tokens import (
     needs_new_token,
     parse_token,
 )
-from coterie.forge.hosts import Host, is_undetected, parse_host
+from coterie.forge.hosts import Host, is_undetected, parse_host, parse_owner
 from coterie.forge.repositories.directories import derive_repository_name
 from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitReadError, open_repository
@@ -33,6 +34,7 @@ _SCHEMES: Final = ("https", "http", "ssh", "git")
 _SCP_LIKE: Final = re.compile(r"(?:\w[\w.-]*@)?\w[\w.-]*:(?!:|\d+/).+")
 _WEB_PAGE: Final = re.compile(r"/(?:src/(?:branch|tag|commit)|tree|blob|pulls?|issues|actions)(?:/.*)?$")
 _NAME: Final = re.compile(r"[\w.-]+(?:/[\w.-]+)?")
+_PATTERN: Final = re.compile(r".+/[\w.-]+/(?=.*\*)[\w.*-]+")
 _HINT: Final = "give a URL such as https://git.example.org/acme/app, or the path of a Git repository"
 
 
@@ -76,6 +78,26 @@ async def locate(
     if token:
         raise UserError(f"{url} is not on GitHub, Gitea or Forgejo", "omit --with-token; Git uses its own credentials")
     return await _locate_on_git_server(url)
+
+
+def normalize_location(text: str) -> str:
+    """Return the name that a URL would have in the coterie, or the text itself if it is not a valid URL."""
+    try:
+        return text if text.startswith(("/", "file://")) else normalize_repository_name(_parse_url(text.strip()))
+    except UserError:
+        return text
+
+
+def parse_pattern(text: str, environment: Mapping[str, str]) -> tuple[Host, str]:
+    """Return the host and the name of a pattern such as `acme/*`. Raise UserError if it is invalid."""
+    url = _parse_url(text.strip())
+    name = normalize_location(url)
+    if not _PATTERN.fullmatch(name) or "*" in name.rpartition("/")[0]:
+        hint = "only the repository's name can contain *, as in 'acme/*' or 'https://git.example.org/acme/web-*'"
+        raise UserError(f"invalid pattern {name[:80]!r}", hint)
+    *_, owner, wildcard = name.split("/")
+    parsed = parse_owner(f"{build_host_facts(url).server_url or 'github.com'}/{owner}", environment)
+    return parsed.host, f"{parsed}/{wildcard}".lower()
 
 
 def _parse_url(text: str) -> str:
@@ -122,6 +144,11 @@ async def _locate_on_forge(
 ) -> Location | None:
     """Return None if the server is not a forge."""
     full_name = "/".join(normalize_repository_name(url).split("/")[1:][-2:])
+    if url.startswith("http") and "/" not in full_name:
+        host = parse_host(url.rpartition("/")[0], clients.environment)
+        if not is_undetected(host, (await clients.get(host)).host):
+            hint = f"add the repository's name, or use {shlex.quote(f'{url}/*')} for all repositories of that owner"
+            raise UserError(f"{url} names an organization or a user, not a repository", hint)
     if url.startswith("git://") or "/" not in full_name:
         return None
     host = parse_host(build_host_facts(url).server_url or "github.com", clients.environment)

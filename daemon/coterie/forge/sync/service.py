@@ -1,7 +1,7 @@
 """The daemon component for repositories: the commands, the three pollers and the webhook."""
 
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -14,7 +14,7 @@ from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
-from coterie.cluster.triggers.views import RepositoryView
+from coterie.cluster.triggers.views import AddOptions, PatternView, RepositoryView
 from coterie.forge.client.clients import ForgeClients
 from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.events.pushers import read_webhook_pushers
@@ -42,6 +42,7 @@ from coterie.forge.sync.listing import (
     list_duplicate_problems,
 )
 from coterie.forge.sync.mirrors import Mirrors
+from coterie.forge.sync.pattern_service import PatternService
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.refresher import WorkflowRefresher
 from coterie.forge.sync.renames import list_rename_problems
@@ -50,7 +51,7 @@ from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, RepositoryMode
 
@@ -118,6 +119,7 @@ class RepositoryService:
             "discovered": DiscoveryPoller(self.owner_pollers, self.sync, self._mirrors, settings.job_tokens),
         }
         self.commands = RepositoryCommands(self.added_poller, self.watcher)
+        self.patterns = PatternService(self.commands, self.added, self._interval_s)
         self.audit_added: Callable[[Repository], Awaitable[list[str]]] | None = None
         """Inspects a repository that was just added, and returns warnings that the listing lacks."""
         self.dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
@@ -128,14 +130,14 @@ class RepositoryService:
         self.set_webhook_secret(settings.webhook_secret)
         shared.refresh()
 
-    def _apply_shared_credentials(self) -> None:
+    def _apply_shared_credentials(self, ids: Collection[str]) -> None:
         """Stop using the previous credentials, and retry what they may have failed at. An own App wins."""
         shared = self.added.shared
         self.clients.app = self._settings.app or shared.app
         self.clients.discard_all()
         for subscriber in self.app_subscribers:
             subscriber(self.clients.app)
-        for repository in filter(None, map(self._node.coterie.repositories.get, shared.entries)):
+        for repository in filter(None, map(self._node.coterie.repositories.get, ids)):
             self.added_poller.poll_now(repository)
             self.commands.on_access(repository)
 
@@ -150,7 +152,8 @@ class RepositoryService:
         """Poll and serve the webhook until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
-                for task in (*(poller.run for poller in self._pollers.values()), self.dispatcher.run, self._listen):
+                polls = (poller.run for poller in self._pollers.values())
+                for task in (*polls, self.dispatcher.run, self._listen, self.patterns.run):
                     nursery.start_soon(keep_running, task)
         finally:
             await self.clients.aclose()
@@ -240,10 +243,24 @@ class RepositoryService:
         view = self._build_view(repository, self._registry.list_files())
         return replace(view, warnings=(*view.warnings, *warnings), notes=tuple(notes))
 
+    async def add_pattern(
+        self, text: str, token: str, options: AddOptions, is_automatic: bool | None, is_shared: bool, is_migration: bool
+    ) -> PatternView:
+        return await self.patterns.add(text, token, options, is_automatic, is_shared, is_migration)
+
+    def list_patterns(self) -> tuple[PatternView, ...]:
+        return self.patterns.list_views()
+
     async def remove(self, name: str, *, is_local: bool) -> None:
-        """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
+        """Remove a repository or a pattern, or only this machine's access. Raise UserError on failure."""
         files = self._registry.list_files()
-        repository = self.commands.find(name, self._list_records(files))
+        records = self._list_records(files)
+        try:
+            repository = self.commands.find(name, records)
+        except NotFound:
+            target = self.commands.find(name, [*records, *self.patterns.list_removable()])
+            await self.patterns.remove(target, is_local=is_local)
+            return
         if repository.mode == "registered" and not is_local:
             for file in files:
                 if file.repository.id == repository.id:

@@ -18,6 +18,7 @@ from coterie.cluster.secrets.given_values import SERVERS, GivenValues
 from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.credentials.app_key_sharing import decode_app_key, encode_app_key
 from coterie.forge.sync.added_list import AddedEntry
+from coterie.forge.sync.patterns import Pattern, read_patterns
 from coterie.formats.humanize import format_names
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.provenance import HostType
@@ -56,12 +57,17 @@ class Share:
 
 @dataclass(slots=True)
 class SharedRepositories:
-    """The state as of the last `refresh`. `on_change` is called when the credentials that this machine uses change."""
+    """The state as of the last `refresh`.
+
+    `on_change` is called when the credentials that this machine uses change, with the IDs that this may affect.
+    """
 
     values: GivenValues
-    on_change: Callable[[], None] = lambda: None
+    on_change: Callable[[Collection[str]], None] = lambda _: None
     shares: dict[str, Share] = field(default_factory=dict[str, Share])
-    """All shared repositories, by ID."""
+    """All shared repositories and patterns, by ID."""
+    patterns: dict[str, Pattern] = field(default_factory=dict[str, Pattern])
+    """All patterns, shared or not, by ID."""
     entries: dict[str, SharedEntry] = field(default_factory=dict[str, SharedEntry])
     """Those that this machine may and can access."""
     app: AppKey | None = None
@@ -73,6 +79,7 @@ class SharedRepositories:
         node, records = self.values.node, self.values.records.read_all().values()
         parsed = ((record.repository_id, _parse_share(record)) for record in records if record.name == _REPOSITORY)
         self.shares = {id_: share for id_, share in parsed if share is not None}
+        self.patterns = read_patterns(records)
         is_server, is_admin = node.me in self.values.list_audience(SERVERS), node.local.may("admin")
         usable = {id_: item for id_, item in self.shares.items() if is_server or (is_admin and item.giver == node.me)}
         needed = {name for share in usable.values() for name in share.credentials}
@@ -89,9 +96,9 @@ class SharedRepositories:
             location, _, token = texts.get(share.token, "").partition("\n")
             if share.credentials <= texts.keys() and (not share.token or location == share.location):
                 entries[id_] = SharedEntry(id_, cast(HostType, share.host_type), share.location, share.host_id, token)
-        has_new_entries, self.entries = entries != self.entries, entries
-        if has_new_credentials or has_new_entries:
-            self.on_change()
+        previous, self.entries = self.entries, entries
+        if has_new_credentials or entries != previous:
+            self.on_change([id_ for id_, entry in entries.items() if has_new_credentials or entry != previous.get(id_)])
 
     def list_sharing_token(self, repository_id: str) -> list[str]:
         """Return the other repositories that have the same shared token."""
@@ -110,7 +117,7 @@ class SharedRepositories:
     async def share(self, entry: AddedEntry, app: AppKey | None, others: Collection[str] = ()) -> None:
         """Give a repository to the servers. The shared repositories in `others` get its token too."""
         me, token = self.values.node.me, await self._store_token(entry) if entry.token else ""
-        if app is not None and app is not self.app:
+        if app is not None and (self.app is None or encode_app_key(app) != encode_app_key(self.app)):
             await self.values.put(_build_credential(_APP), encode_app_key(app))
         shares = {id_: replace(self.shares[id_], token=token, giver=me) for id_ in others if id_ in self.shares}
         # This one comes last, so that repeating an interrupted command still finds the others.
@@ -147,10 +154,11 @@ class SharedRepositories:
 
     def describe(self, record: SharedRecord) -> CredentialView | None:
         """Return how to replace a credential, or None if the record is not one that is in use."""
-        repositories = self.values.node.coterie.repositories
+        repositories = {item.id: item for item in self.values.node.coterie.repositories}
+        repositories |= {id_: pattern.as_repository() for id_, pattern in self.patterns.items()}
         users = [
             (share, repository)
-            for id_, share in sorted(self.shares.items())
+            for id_, share in sorted(self.shares.items(), key=lambda item: (item[0] not in self.patterns, item[0]))
             if record.name in share.credentials and (repository := repositories.get(id_))
         ]
         if not users:

@@ -56,6 +56,8 @@ async def plan_sharing(added: AddedRepositories, location: Location) -> Sharing:
     current = shared.entries.get(entry.id)
     for id_ in shared.list_sharing_token(entry.id) if token and not (current and current.token == token) else ():
         if (other := added.node.coterie.repositories.get(id_)) is None:
+            pattern = shared.patterns.get(id_)
+            others += [id_] if pattern and pattern.name.rpartition("/")[0] == repository.name.rpartition("/")[0] else []
             continue
         try:
             can_read = await fetch_status(api, other.full_name, shared.shares[id_].host_id) is not None

@@ -9,6 +9,7 @@ from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.repositories import (
     INDEX_TOPIC,
     REMOVED,
+    TOPIC_PREFIX,
     Repository,
     build_topic,
     parse_repository_untrusted,
@@ -33,7 +34,16 @@ class RepositoryQueries:
 
     def get_last_known(self, repository_id: str) -> Repository | None:
         """Like `get`, but return the names that a removed repository had."""
-        return self._read(repository_id) or self._read(repository_id, REMOVED)
+        return self._read(repository_id) or self.get_removed(repository_id)
+
+    def get_removed(self, repository_id: str) -> Repository | None:
+        """Return the names that a repository had at its last removal, even if it has been added again."""
+        return self._read(repository_id, REMOVED)
+
+    def list_removed(self) -> list[Repository]:
+        topics = (topic for topic in self._state.list_note_topics() if topic.endswith(f"/{REMOVED}"))
+        ids = sorted(topic.split("/")[1] for topic in topics if topic.startswith(TOPIC_PREFIX))
+        return list(filter(None, map(self.get_removed, ids)))
 
     def find(self, names: Iterable[str], member: PeerId) -> Repository | None:
         """Return the repository that has one of the names to which secrets are bound.

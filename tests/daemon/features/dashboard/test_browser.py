@@ -17,6 +17,7 @@ from support.browser import Browser
 from support.dashboard_harness import DashboardClient, serve_dashboard
 from support.fake_daemon import PEER, RUN, T0, FakeDaemon, make_job_view, make_run_view
 from support.fake_overview import FakeOverview
+from support.fake_triggers import PATTERN, FakeTriggers
 
 Address = Callable[[], str]
 
@@ -160,6 +161,15 @@ def test_the_health_page_shows_the_outage_of_a_repository(
     """
     with serve_dashboard(FakeDaemon(), tmp_path) as address:
         assert "forge.test/acme/app: Bad credentials" in chromium.visit(address(), script)
+
+
+def test_the_home_page_shows_the_repositories_that_wait(
+    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FakeTriggers, "list_patterns", lambda _: (PATTERN,))
+    script = 'return page.locator(".notice", { hasText: "waits for an admin" }).innerText();'
+    with serve_dashboard(FakeDaemon(), tmp_path) as address:
+        assert "coterie repository add github.com/acme/new" in chromium.visit(address(), script)
 
 
 @pytest.mark.parametrize(("roles", "actions"), [(("observe",), []), (("submit",), ["Rerun"])])

@@ -16,6 +16,7 @@ const BAR_HEIGHT_MIN = 2;
 export function Page() {
   const { data, error } = useLiveQuery("/v1/repository-summaries");
   const { data: status } = useLiveQuery(IS_REMOTE ? null : "/v1/status", (change) => change.coterie || change.runs.length > 0);
+  const { data: listing } = useLiveQuery(IS_REMOTE ? null : "/v1/repositories", (change) => change.coterie);
   if (!data) return html`<${ErrorMessage} error=${error} />`;
   const namesakes = Map.groupBy(data.repositories, ({ repository }) => shortenRepository(repository));
   const hiddenCount = data.total - data.repositories.length;
@@ -25,11 +26,23 @@ export function Page() {
     ${status?.approvals.length
       ? html`<p class="notice"><a href="/now#waiting">Your approval is needed for ${formatCount(status.approvals.length, "run")}</a></p>`
       : null}
+    ${listing?.patterns.map((pattern) => html`<${Pattern} key=${pattern.pattern} pattern=${pattern} />`)}
     ${data.repositories.map((summary) => html`<${Repository} key=${summary.repository} summary=${summary}
       isAmbiguous=${namesakes.get(shortenRepository(summary.repository)).length > 1} />`)}
     ${data.total ? null : IS_REMOTE ? html`<${EmptyState}>You can read none of the repositories that run here.<//>` : html`<${EmptyState} command="coterie repository add">
       No repositories yet. For other work, see the <a href="/now">current activity</a>. To run a repository's workflows on every push, run this in a clone:<//>`}
     ${hiddenCount ? html`<p><a href="/runs">Runs of ${hiddenCount.toLocaleString("en")} more</a></p>` : null}`;
+}
+
+/** What a pattern needs from an admin, if anything. */
+function Pattern({ pattern: { pattern, problems, waiting } }) {
+  if (!problems.length && !waiting.length) return null;
+  return html`<article class="repository">
+    <div class="head"><h2><b>${pattern}</b></h2></div>
+    ${problems.map((message) => html`<p class="notice" key=${message}>${message}</p>`)}
+    ${waiting.map(({ repository, reason, command }) => html`<p class="notice" key=${repository}>
+      <b>${shortenRepository(repository)}</b> waits for an admin (${reason}). To add it: <code>${command}</code></p>`)}
+  </article>`;
 }
 
 function Repository({ summary, isAmbiguous }) {
