@@ -72,6 +72,8 @@ SERVERS_VERSION: Final = 7
 """The first version that knows the role `server`."""
 PATTERNS_VERSION: Final = 7
 """The first version that applies the shared values of a pattern of repositories."""
+LIMITED_HISTORY_VERSION: Final = 7
+"""The first version whose checkout fetches the rest of a history that was packed to a depth above 1."""
 VERSION: Final = 7
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -28,12 +28,14 @@ FILES: Final = "files"
 COMMIT: Final = "commit"
 MODULES: Final = "modules/"
 REMOTE: Final = "remote"
+LIMITED: Final = "limited"
 UNPUSHED: Final = "unpushed"
 """Ref names under COTERIE_REFS. Older releases ignore the names that they do not know.
 
 - `files` is the work tree, including uncommitted changes.
 - `modules/N/` has the same refs for the Nth submodule, plus its `commit`, `refs/heads/` and `refs/tags/`.
 - `remote` is the newest commit that the remote has. A fetch can only deepen a history that reaches it.
+- `limited` exists if the history was cut at a depth above 1.
 - `unpushed` exists if the remote is not known to have the commit on its branch or tag.
 """
 LFS_PATHSPEC: Final = ":(attr:filter=lfs)"
@@ -96,11 +98,13 @@ def append_history(
     add_extra: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
     value_files: Collection[str] = (),
     pushed_parents: Sequence[str] = (),
+    depth: int = 1,
 ) -> AppendedHistory | None:
     """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
 
     For a work tree, unpushed commits and uncommitted changes are included, except for changes to `value_files`.
-    For a bare repository, `pushed_parents` are included: those of a commit that the remote does not have.
+    For a bare repository, `depth` commits of history are included, and `pushed_parents`: those of a commit that the
+    remote does not have.
 
     `ref` is the commit's branch or tag, or empty for none, and defaults to the one that is checked out. `origin` is the
     remote's URL and defaults to the repository's. `add_extra` can add more entries to the tar file; it receives the
@@ -141,11 +145,26 @@ def append_history(
             tree, ancestors = recorder.record_commit(repository, commit_id), []
             if pushed_parents:
                 refs[f"{COTERIE_REFS}{REMOTE}"], ancestors = pushed_parents[0], [commit_id, *pushed_parents]
+            if depth > 1:
+                rows = map(str.split, _run_git(repository, "rev-list", "--parents", commit_id, "--").splitlines())
+                levels = walk_levels({id_: ids for id_, *ids in rows}, {commit_id}, depth)
+                refs[f"{COTERIE_REFS}{LIMITED}"], ancestors = commit_id, [id_ for level in levels for id_ in level]
         refs |= dict(_list_tree_refs(tree, COTERIE_REFS, full_history))
         shallow = _pack_objects(tree, refs.values(), ancestors, full_history, recorder.environment, pack)
         _append(tar, HistoryFacts(commit_id, ref, origin or _get_origin_url(repository), refs, shallow), pack)
         add_extra(tar, tree, recorder.environment)
     return AppendedHistory(True, tuple(recorder.skipped))
+
+
+def walk_levels(parents: Mapping[str, Sequence[str]], tips: set[str], depth: int) -> Iterator[set[str]]:
+    """Yield the commits at each depth from 1 to `depth`, as git counts it. End early after an empty level."""
+    level, seen = tips, set[str]()
+    yield level
+    for _ in range(depth - 1):
+        seen |= level
+        yield (level := {parent for commit in level for parent in parents[commit]} - seen)
+        if not level:
+            return
 
 
 def _find_unpushed(repository: Path, commit: str) -> tuple[str, list[str]]:
@@ -210,7 +229,8 @@ def _pack_objects(
     commits = "".join(f"{commit}\n" for commit in (*ancestors, *(module.commit for module in _walk_modules(tree))))
     parents = _run_git(tree.directory, "rev-list", "--parents", "--no-walk", "--stdin", stdin=commits, env=environment)
     rows = map(str.split, parents.splitlines())
-    return tuple(sorted(id_ for id_, *ids in rows if id_ in missing_parents or not set(ids) <= set(ancestors)))
+    packed = set(ancestors)
+    return tuple(sorted({id_ for id_, *ids in rows if id_ in missing_parents or not packed.issuperset(ids)}))
 
 
 def _walk_modules(tree: WorkTree) -> Iterator[WorkTree]:

@@ -5,7 +5,8 @@ action, fetches the rest from the remote.
 """
 
 import os
-from collections.abc import Iterable, Iterator
+import re
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -31,14 +32,21 @@ _CHECKOUT: Final = "actions/checkout"
 class SourceRequirements:
     """What steps need in addition to the latest commit.
 
-    `plain_files` is true if a step uses an action as `$/path`, or if the tree has a lockfile for actions. Both are
-    read from the archive without git. `deepens` is true if a script fetches more of the history itself.
+    `depth` is the most commits of history that a checkout asks for, or 0 for all, including all branches and tags.
+    `names_ref` is true if a checkout may select another commit. `plain_files` is true if a step uses an action as
+    `$/path`, or if the tree has a lockfile for actions. Both are read from the archive without git. `deepens` is true
+    if a script fetches more of the history itself.
     """
 
-    full_history: bool = False
+    depth: int = 1
+    names_ref: bool = False
     lfs_files: bool = False
     plain_files: bool = False
     deepens: bool = False
+
+    @property
+    def needs_history(self) -> bool:
+        return self.depth != 1 or self.names_ref
 
 
 def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirements:
@@ -50,15 +58,20 @@ def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirement
         for action, step in actions
         if isinstance(action, RepositoryAction) and action.key == _CHECKOUT
     ]
+    depths = [_read_depth(inputs) for inputs in checkouts]
     return SourceRequirements(
-        full_history=any(
-            inputs.get("fetch-depth", "1") != "1" or inputs.get("fetch-tags", "false") != "false" or inputs.get("ref")
-            for inputs in checkouts
-        ),
+        depth=0 if 0 in depths else max(depths, default=1),
+        names_ref=any(inputs.get("ref") for inputs in checkouts),
         lfs_files=any(inputs.get("lfs", "false") != "false" for inputs in checkouts),
         plain_files=has_action_lock(root) or any(isinstance(action, SelfAction) for action, _ in actions),
         deepens=any(map(_deepens, steps)),
     )
+
+
+def _read_depth(inputs: Mapping[str, str]) -> int:
+    """An expression may have any value, and tags can be anywhere in the history."""
+    depth = inputs.get("fetch-depth", "1")
+    return int(depth) if re.fullmatch("[0-9]{1,9}", depth) and inputs.get("fetch-tags", "false") == "false" else 0
 
 
 def may_deepen(steps: Iterable[Step]) -> bool:

@@ -49,7 +49,7 @@ def pack_for_run(
     they were committed. Raise UserError on failure.
     """
     required = find_requirements(root, workflows)
-    full_history = required.full_history or is_small_and_unpublished(root)
+    full_history = required.needs_history or is_small_and_unpublished(root)
     excluded = find_value_files(root, value_files)
     if for_others or required.plain_files:
         history = append_history(out, root, full_history, add_extra=add_plain_files, value_files=excluded)

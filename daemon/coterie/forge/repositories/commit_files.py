@@ -1,6 +1,6 @@
 """Access to the files of one commit. The working tree is never read, since it may contain anything."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -10,7 +10,7 @@ import trio
 from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.actions.source.git.git_view import git_view
 from coterie.actions.source.history import append_history
-from coterie.actions.source.requirements import find_requirements
+from coterie.actions.source.requirements import SourceRequirements, find_requirements
 from coterie.actions.source.tree import pack_directory
 from coterie.forge.repositories.git import GitRepository
 from coterie_protocols.bounded_cache import BoundedCache
@@ -40,22 +40,42 @@ async def check_out(repository: GitRepository, commit: str, temp_dir: Path) -> P
 
 
 async def pack_commit(
-    repository: GitRepository, commit: str, ref: str, out: Path, workflow_dirs: Sequence[str] = (WORKFLOWS_DIR,)
-) -> None:
+    repository: GitRepository,
+    commit: str,
+    ref: str,
+    out: Path,
+    workflow: str = "",
+    others: Iterable[str] = (),
+    jobs_can_fetch: bool = False,
+) -> list[str]:
     """Write the tree of a commit on `ref` to the tar file `out`, like a checkout without filters.
 
-    Raise UserError on failure.
+    It gets the history that the text `workflow` asks for. Unless `jobs_can_fetch` what they find missing, that is
+    either none or all. Return those of the `others` that ask for the same. Raise UserError on failure.
     """
     with create_temporary_tree(out.parent, "commit-") as temp_dir:
         tree = await check_out(repository, commit, temp_dir)
-        workflow_texts = (await read_workflow_files(repository, commit, workflow_dirs)).values()
-        required = await trio.to_thread.run_sync(find_requirements, tree, workflow_texts)
-        parents = await _list_parents_of_own_merge(repository, commit, ref) if required.deepens else []
+        plans = await trio.to_thread.run_sync(
+            lambda: {
+                text: _plan_history(find_requirements(tree, [text]), jobs_can_fetch) for text in {workflow, *others}
+            }
+        )
+        depth, may_deepen = plans[workflow]
+        parents = await _list_parents_of_own_merge(repository, commit, ref) if may_deepen else []
         with git_view(repository.git_dir, await repository.read_origin_url()) as view:
             await trio.to_thread.run_sync(
-                partial(append_history, out, view, required.full_history, commit, ref, pushed_parents=parents)
+                partial(append_history, out, view, depth == 0, commit, ref, pushed_parents=parents, depth=depth)
             )
         await trio.to_thread.run_sync(partial(pack_directory, tree, out, mode="a"))
+    return [text for text, plan in plans.items() if plan == plans[workflow]]
+
+
+def _plan_history(required: SourceRequirements, jobs_can_fetch: bool) -> tuple[int, bool]:
+    """Return the depth to pack, and whether a job may fetch more."""
+    if required.depth == 0 or (required.needs_history and not jobs_can_fetch):
+        return 0, required.deepens
+    # A checkout asks the remote for a named ref. One more commit covers the head and the base of a pull request.
+    return required.depth + required.names_ref, required.deepens or required.depth > 1
 
 
 async def _list_parents_of_own_merge(repository: GitRepository, commit: str, ref: str) -> list[str]:

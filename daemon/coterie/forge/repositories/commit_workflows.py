@@ -32,7 +32,7 @@ from coterie.forge.repositories.names import build_name_prefix, get_canonical_na
 from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.node.interface import Node
-from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.blobs import Blobs, BlobTooLarge
 from coterie.system.disk import DiskFailed, explain_os_error
 from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie.system.exception_groups import flatten_exceptions
@@ -44,7 +44,7 @@ from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.replica.local_requests import require_recordable
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN
-from coterie_protocols.sync.messages import REUSE_VERSION
+from coterie_protocols.sync.messages import LIMITED_HISTORY_VERSION, REUSE_VERSION
 from coterie_protocols.workflow.authority.privileged_jobs import find_artifact_reader
 from coterie_protocols.workflow.events.trigger_filters import decide, get_string_at
 from coterie_protocols.workflow.model import Json, Trigger
@@ -96,7 +96,7 @@ class CommitWorkflows:
     """None for a command, which reports a temporary failure instead of retrying."""
     _trees: dict[str, str] = field(default_factory=dict[str, str])
     _files: dict[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
-    _archives: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
+    _archives: dict[tuple[str, str, str], Cid] = field(default_factory=dict[tuple[str, str, str], Cid])
 
     @property
     def repository(self) -> Repository:
@@ -191,7 +191,8 @@ class CommitWorkflows:
         files = await self.read_files(event.commit)
         if isinstance(error := _parse(path, files[path]), UserError):
             raise error.with_traceback(None)
-        source, request = await self._archive_commit(event.commit, event.ref), self.build_request(path, files, event)
+        source = await self._archive_commit(event.commit, event.ref, files[path])
+        request = self.build_request(path, files, event)
         if earlier:
             number = self.get_next_number(request) + earlier
             request = replace(request, git=request.git | RunMetadata(run_number=str(number)))
@@ -312,7 +313,7 @@ class CommitWorkflows:
                     await registry.ensure_registered(
                         name,
                         replace(request, git=request.git | RunMetadata(repository_owner_id=owner_id).drop_empty()),
-                        await self._archive_commit(commit, event.ref),
+                        await self._archive_commit(commit, event.ref, text),
                         shared=is_shared,
                         provenance=self.build_provenance(event),
                         find_shared=self.subscription.find_shared,
@@ -403,17 +404,25 @@ class CommitWorkflows:
             | optional.drop_empty()
         )
 
-    async def _archive_commit(self, commit: str, ref: str) -> Cid:
-        """Return the CID of a blob that contains the commit's files."""
-        blobs, cached = self.starter.blobs, self._archives.get((commit, ref))
-        if cached is None or not blobs.touch(cached):
-            path = self.starter.staging_dir / f"{secrets.token_hex(8)}.tar"
-            try:
-                await pack_commit(self.git, commit, ref, path, self.subscription.workflow_dirs)
-                self._archives[commit, ref] = await trio.to_thread.run_sync(blobs.put_file, path)
-            finally:
-                path.unlink(missing_ok=True)
-        return self._archives[commit, ref]
+    async def _archive_commit(self, commit: str, ref: str, workflow: str) -> Cid:
+        """Return the CID of a blob with the commit's files, and the history that the text `workflow` asks for."""
+        node, blobs, cached = self.starter.node, self.starter.blobs, self._archives.get((commit, ref, workflow))
+        if cached is not None and blobs.touch(cached):
+            return cached
+        path, others = self.starter.staging_dir / f"{secrets.token_hex(8)}.tar", await self.read_files(commit)
+        can_fetch = self.repository.mode == "added" and not node.members.find_older_than(LIMITED_HISTORY_VERSION)
+        try:
+            served = await pack_commit(self.git, commit, ref, path, workflow, others.values(), can_fetch)
+            blob = await trio.to_thread.run_sync(blobs.put_file, path)
+        except BlobTooLarge as error:
+            raise UserError(
+                error.message.replace(str(path), f"commit {commit[:7]}, with the history that the workflow asks for,"),
+                "lower `fetch-depth` in its checkout steps, or raise blob_bytes_max on every machine",
+            ) from None
+        finally:
+            path.unlink(missing_ok=True)
+        self._archives |= {(commit, ref, text): blob for text in served}
+        return blob
 
 
 @contextmanager

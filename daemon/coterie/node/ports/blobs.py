@@ -7,11 +7,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from coterie_protocols.errors import UserError
+
 if TYPE_CHECKING:
     from io import BufferedReader
 
     from coterie_protocols.encoding import Cid
     from coterie_protocols.formats.chunk_list import Chunk
+
+
+class BlobTooLarge(UserError):
+    """The content exceeds the setting `blob_bytes_max`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ import pytest
 from coterie.actions.source.requirements import SourceRequirements, find_requirements, uses_actions
 from coterie_protocols.workflow.secrets.secret_usage import may_read_token
 
-NOTHING, HISTORY = SourceRequirements(), SourceRequirements(full_history=True)
+NOTHING, HISTORY = SourceRequirements(), SourceRequirements(depth=0)
 DEEP_CHECKOUT = "{uses: actions/checkout@v5, with: {fetch-depth: 0}}"
 
 
@@ -22,7 +22,8 @@ def make_workflow(step: str) -> str:
         (DEEP_CHECKOUT, HISTORY),
         ("{uses: Actions/Checkout@v5, with: {Fetch-Tags: TRUE}}", HISTORY),
         ("{uses: actions/checkout@v5, with: {fetch-depth: '${{ 1 && 10 }}'}}", HISTORY),
-        ("{uses: actions/checkout@v5, with: {ref: main}}", HISTORY),
+        ("{uses: actions/checkout@v5, with: {ref: main}}", SourceRequirements(names_ref=True)),
+        ("{uses: actions/checkout@v5, with: {fetch-depth: 20}}", SourceRequirements(depth=20)),
         ("{uses: actions/checkout@v5, with: {fetch-depth: '1', fetch-tags: false, lfs: false}}", NOTHING),
         ("{uses: actions/checkout@v5, with: {LFS: true}}", SourceRequirements(lfs_files=True)),
         ("{uses: acme/deploy@v1, with: {ref: main, fetch-depth: 0}}", NOTHING),

@@ -12,6 +12,13 @@ from coterie.forge.repositories.git import open_repository
 from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX
 from support.git_repository import WorkTree
 
+INPUTS = {
+    **dict.fromkeys(("ref", "submodules", "filter", "ssh_user", "ssh_hosts"), ""),
+    **dict.fromkeys(("tags", "lfs", "cone", "safe", "ssh_strict"), False),
+    **dict.fromkeys(("clean", "persist", "own", "fetched"), True),
+    "sparse": [],
+}
+
 
 async def test_packs_only_the_committed_files(tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "app")
@@ -133,7 +140,8 @@ async def test_a_step_can_deepen_the_merge_commit_of_a_pull_request(
 ) -> None:
     forge, mirror, job = WorkTree.create(tmp_path / "forge"), WorkTree(tmp_path / "mirror"), WorkTree(tmp_path / "job")
     steps = f"[{{uses: actions/checkout@v5, with: {{fetch-depth: {other_depth}}}}}, run: git fetch --unshallow]"
-    forge.commit({".github/workflows/ci.yml": f"on: pull_request\njobs: {{a: {{runs-on: linux, steps: {steps}}}}}"})
+    workflow = f"on: pull_request\njobs: {{a: {{runs-on: linux, steps: {steps}}}}}"
+    forge.commit({".github/workflows/ci.yml": workflow})
     fork_point, base, ref = forge.commit({"a": "1"}), forge.commit({"a": "2"}), "refs/pull/1/merge"
     head = forge.git("commit-tree", "-p", fork_point, "-m", "proposal", "HEAD^{tree}")
     forge.git("update-ref", "refs/pull/1/head", head)
@@ -142,20 +150,57 @@ async def test_a_step_can_deepen_the_merge_commit_of_a_pull_request(
     if is_published:
         mirror.git("update-ref", ref, merge)
         forge.git("fetch", "--quiet", str(mirror.directory), f"{ref}:{ref}")
-    await pack_commit(await open_repository(mirror.directory), merge, ref, archive := tmp_path / "source.tar")
-    inputs = {
-        **dict.fromkeys(("ref", "submodules", "filter", "ssh_user", "ssh_hosts"), ""),
-        **dict.fromkeys(("tags", "lfs", "cone", "safe", "ssh_strict"), False),
-        **dict.fromkeys(("clean", "persist", "own", "fetched"), True),
-    }
+    await pack_commit(await open_repository(mirror.directory), merge, ref, archive := tmp_path / "source.tar", workflow)
     packed = archive.read_bytes()
     for options in ({}, {"deepens": True}):
         archive.write_bytes(packed)
         with patch.dict(os.environ):
-            result = checkout.run(str(job.directory), str(archive), "", {**inputs, **options, "depth": 1, "sparse": []})
+            result = checkout.run(str(job.directory), str(archive), "", {**INPUTS, **options, "depth": 1})
         has_parents = job.git("rev-list", "--count", "HEAD") != "1"
         assert has_parents == (bool(options) and not is_published)
         assert fork_point not in job.git("rev-list", "HEAD")
         assert result["has_extra_history"] == has_parents
     job.git("fetch", "--unshallow")
     assert job.git("rev-list", "--count", "HEAD") == "5"
+
+
+def make_workflow(inputs: str) -> str:
+    return f"on: push\njobs: {{a: {{runs-on: linux, steps: [{{uses: actions/checkout@v5, with: {{{inputs}}}}}]}}}}"
+
+
+async def test_history_is_packed_as_deep_as_asked_and_a_checkout_fetches_more(tmp_path: Path) -> None:
+    forge, job, archive = WorkTree.create(tmp_path / "forge"), WorkTree(tmp_path / "job"), tmp_path / "source.tar"
+    commits = [forge.commit({"a": str(number)}) for number in range(6)][::-1]
+    forge.git("tag", "old", commits[5])
+    repository, workflow = await open_repository(forge.directory), make_workflow("fetch-depth: 3")
+    await pack_commit(repository, commits[0], "refs/heads/main", archive, workflow, jobs_can_fetch=True)
+    assert read_history(archive).shallow == (commits[2],)
+    packed = archive.read_bytes()
+
+    def check_out(origin: Path, **options: object) -> list[str]:
+        archive.write_bytes(packed)
+        with patch.dict(os.environ):
+            checkout.run(str(job.directory), str(archive), "", {**INPUTS, "origin": f"file://{origin}", **options})
+        return job.git("rev-list", "HEAD").split()
+
+    assert check_out(tmp_path / "unreachable", depth=3) == commits[:3]
+    assert check_out(tmp_path / "unreachable", depth=2, ref=commits[1]) == commits[1:3]
+    assert check_out(forge.directory, depth=4) == commits[:4]
+    assert check_out(forge.directory, depth=3, ref=commits[1]) == commits[1:4]
+    assert check_out(forge.directory, depth=1, ref=commits[4]) == commits[4:5]
+    assert check_out(forge.directory, depth=0) == commits
+    assert job.git("tag") == "old"
+
+
+@pytest.mark.parametrize(
+    ("inputs", "jobs_can_fetch", "boundary"),
+    [("ref: x", True, 1), ("ref: x", False, None), ("fetch-depth: 2", False, None)],
+)
+async def test_all_history_is_packed_if_jobs_cannot_fetch(
+    tmp_path: Path, inputs: str, jobs_can_fetch: bool, boundary: int | None
+) -> None:
+    work, archive = WorkTree.create(tmp_path / "app"), tmp_path / "source.tar"
+    commits = [work.commit({"a": str(number)}) for number in range(3)]
+    repository = await open_repository(work.directory)
+    await pack_commit(repository, commits[2], "refs/heads/main", archive, make_workflow(inputs), (), jobs_can_fetch)
+    assert read_history(archive).shallow == (() if boundary is None else (commits[boundary],))

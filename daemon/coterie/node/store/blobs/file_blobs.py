@@ -17,11 +17,11 @@ from typing import BinaryIO, Final
 
 import trio
 
-from coterie.node.ports.blobs import BlobRemoval
+from coterie.node.ports.blobs import BlobRemoval, BlobTooLarge
 from coterie.node.store.blobs.partial_files import SUFFIX, PartialFiles
 from coterie.system.disk import translate_disk_errors, write_with_reserve
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import LEAF_BYTES, CidHasher, UnixfsHasher, create_hasher_for
 
 _CID_CHARS = 59
@@ -205,12 +205,12 @@ class FileBlobs:
         return cid
 
     def _limit_size(self, chunks: Iterator[bytes], description: str) -> Iterator[bytes]:
-        """Yield the chunks. Raise UserError if their total size exceeds the limit."""
+        """Yield the chunks. Raise BlobTooLarge if their total size exceeds the limit."""
         size = 0
         for chunk in chunks:
             size += len(chunk)
             if size > self._blob_bytes_max:
-                raise UserError(
+                raise BlobTooLarge(
                     f"{description} exceeds the blob size limit of {self._blob_bytes_max} bytes",
                     "raise blob_bytes_max on every machine, or exclude large files",
                 )

@@ -38,13 +38,14 @@ from coterie.actions.runner.job_helpers.git.submitted_source import (
     import_pack,
     import_refs,
     init,
+    is_cut_above,
     select_fetched_refs,
     to_tracking_ref,
     update_submodules,
     write_files,
 )
 from coterie.actions.source.extraction import is_pack_only, read_history, unpack_source
-from coterie.actions.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts
+from coterie.actions.source.history import COTERIE_REFS, FILES, LIMITED, REMOTE, HistoryFacts
 from coterie.actions.source.work_tree import parse_gitlinks
 from coterie.formats.humanize import format_count
 from coterie_protocols.errors import BadMessage, UserError
@@ -237,7 +238,11 @@ def _check_out_submitted(archive: Path, dest: Path, facts: HistoryFacts, options
     if (REMOTE in refs or options.fetched) and not facts.origin:
         create_origin(git, commit, {**facts.refs, **unpushed}, facts.shallow)
     newest_pushed = refs.get(REMOTE, facts.commit)
-    if options.own and (options.depth != 1 or options.tags) and newest_pushed in facts.shallow:
+    if LIMITED in refs:
+        if options.tags or not options.depth or is_cut_above(git, commit, facts.shallow, options.depth):
+            tip = newest_pushed if commit == facts.commit else commit
+            _fetch_missing_history(git, tip if facts.origin else "", options)
+    elif options.own and (options.depth != 1 or options.tags) and newest_pushed in facts.shallow:
         _fetch_missing_history(git, newest_pushed if facts.origin else "", options)
     if commit != facts.commit:
         _switch(git, ref, commit, options)

@@ -4,13 +4,13 @@ Source: actions/checkout, src/{ref-helper,git-command-manager}.ts; gitrepository
 """
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers.git.git_program import Git, build_init_options, is_sha256
 from coterie.actions.source.extraction import unpack_pack
-from coterie.actions.source.history import COMMIT, FILES, MODULES, REMOTE
+from coterie.actions.source.history import COMMIT, FILES, MODULES, REMOTE, walk_levels
 from coterie.actions.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import UserError
 
@@ -191,14 +191,14 @@ def _find_shallow_boundary(git: Git, tips: Iterable[str], depth: int) -> set[str
     commits = "".join(f"{tip}\n" for tip in tips)
     level = _read_parents(git, commits, "--no-walk")
     parents = level if depth == 1 else _read_parents(git, commits)
-    seen: set[str] = set()
-    current_level = set(level)
-    for _ in range(depth - 1):
-        seen |= current_level
-        current_level = {parent for commit in current_level for parent in parents[commit]} - seen
-        if not current_level:
-            break
-    return {commit for commit in current_level if parents[commit]}
+    *_, deepest = walk_levels(parents, set(level), depth)
+    return {commit for commit in deepest if parents[commit]}
+
+
+def is_cut_above(git: Git, commit: str, shallow: Collection[str], depth: int) -> bool:
+    """Return whether the history of `commit` reaches one of the `shallow` commits before `depth`."""
+    levels = walk_levels(_read_parents(git, f"{commit}\n"), {commit}, depth - 1) if depth > 1 else ()
+    return any(not level.isdisjoint(shallow) for level in levels)
 
 
 def _read_parents(git: Git, tips: str, *walk: str) -> dict[str, list[str]]:
