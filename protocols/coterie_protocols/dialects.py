@@ -52,6 +52,7 @@ class GitHub:
 
     # Events
     has_ref_activity = True  # a log of each branch's updates, as opposed to one feed for the whole repository
+    has_owner_feeds = False
     logs_tag_pushes = False
     has_timeline_pushes = False  # a pull request's timeline says who added each head
     has_merge_refs = True  # an open pull request has a merge commit
@@ -131,6 +132,7 @@ class Gitea:
 
     # Events
     has_ref_activity = False
+    has_owner_feeds = True  # together, they show which repositories have changed
     logs_tag_pushes = True
     has_timeline_pushes = True
     has_merge_refs = False

@@ -33,6 +33,7 @@ BENCHES: Final = {
     "idle": "an idle daemon",
     "traffic": "the network traffic of idle members",
     "polling": "the network traffic of polling an unchanged repository",
+    "organization": "polling 100 idle repositories on Gitea, compared with polling each",
     "append": "durable appends",
     "merge": "merging a remote log",
     "catchup": "catch-up sync",

@@ -60,7 +60,9 @@ TYPE = {push_queue}
 [webhook]
 ALLOWED_HOST_LIST = loopback
 [log]
-LEVEL = Warn
+LEVEL = {log_level}
+logger.access.MODE = console
+logger.router.MODE =
 """
 
 
@@ -73,6 +75,8 @@ class GiteaServer:
     """Runs the `gitea` program with arguments, and returns its output."""
     tokens: dict[str, str] = field(default_factory=dict[str, str])
     """An API token with all scopes for each user."""
+    pid: int = 0
+    log: Path = Path()
 
     @property
     def host(self) -> str:
@@ -97,8 +101,15 @@ class GiteaServer:
     def create_user(self, name: str) -> None:
         user = {"username": name, "email": f"{name}@example.org", "password": PASSWORD, "must_change_password": False}
         self.request("POST", "/admin/users", user)
-        token = {"name": "tests", "scopes": ["all"]}
-        self.tokens[name] = self._send("POST", f"/users/{name}/tokens", json=token, auth=(name, PASSWORD))["sha1"]
+        self.tokens[name] = self.create_token(name, "all")
+
+    def create_token(self, user: str, *scopes: str) -> str:
+        token = {"name": " ".join(scopes), "scopes": scopes}
+        return str(self._send("POST", f"/users/{user}/tokens", json=token, auth=(user, PASSWORD))["sha1"])
+
+    def count_requests(self) -> int:
+        """Return the number of requests so far, including those of Git. The server must have `logs_requests`."""
+        return self.log.read_text().count(" HTTP/1.1")
 
     def create_bot(self, name: str) -> None:
         """The API cannot create an account of this type."""
@@ -141,7 +152,7 @@ class GiteaServer:
 
 @contextmanager
 def serve_gitea(
-    address: str = "127.0.0.1", *, queues_pushes: bool = False, has_actions: bool = False
+    address: str = "127.0.0.1", *, queues_pushes: bool = False, has_actions: bool = False, logs_requests: bool = False
 ) -> Generator[GiteaServer]:
     """Run an empty Gitea within the context. It takes a few seconds to start, so share it among a module's tests.
 
@@ -154,7 +165,12 @@ def serve_gitea(
     try:
         push_queue = "level" if queues_pushes else "immediate"
         config = CONFIG.format(
-            directory=directory, address=address, port=port, push_queue=push_queue, has_actions=has_actions
+            directory=directory,
+            address=address,
+            port=port,
+            push_queue=push_queue,
+            has_actions=has_actions,
+            log_level="Info" if logs_requests else "Warn",
         )
         (directory / "app.ini").write_text(config)
         options: dict[str, Any] = {
@@ -171,6 +187,7 @@ def serve_gitea(
         server.create_account(ADMIN, "--password", PASSWORD, "--admin", "--must-change-password=false")
         with (directory / "web.log").open("wb") as log:
             process = subprocess.Popen([*command, "web"], stdout=log, stderr=log, **options)
+        server.pid, server.log = process.pid, directory / "web.log"
         try:
             until(lambda: _is_listening(address, port) or process.poll() is not None, bool, START_S_MAX)
             assert process.poll() is None, (directory / "web.log").read_text()

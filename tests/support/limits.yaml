@@ -198,6 +198,14 @@ Polling and events:
     Polling interval for patterns and for the owners in `github.owners`, unless `github.interval_s` is set
   coterie.forge.sync.added_list:ADDED_MAX: Repositories that a pattern matches, or that one machine adds for itself
   coterie.forge.sync.added_poller:STALL_S: Duration of a poll after which another machine takes over an added repository
+  coterie.forge.sync.added_poller:COMPARISON_INTERVAL_S:
+    Interval between full comparisons of a repository that seems unchanged. Each poll of an owner makes at most one.
+  coterie.forge.sync.added_poller:RELEASE_CHECKS_PER_POLL_MAX:
+    Repositories of an owner on Gitea or Forgejo that one poll checks for edited releases
+  coterie.forge.sync.owner_activity:RETRY_S:
+    Time for which each repository is polled separately after the owner's lists could not be read
+  coterie.forge.events.pull_request_memory:WHOLE_LIST_INTERVAL_S:
+    Time for which only the updated ones among many open pull requests are read
   coterie.forge.sync.poller:STALL_S: Time without progress after which another machine takes over an owner
   coterie.cluster.singleton_tasks:REJECTIONS_MAX:
     Consecutive rejections of its token after which a machine leaves an owner to the others

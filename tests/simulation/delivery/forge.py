@@ -5,6 +5,8 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from email.utils import formatdate
+from itertools import pairwise
 from random import Random
 from typing import Any, Final, Literal
 
@@ -19,6 +21,8 @@ MAIN: Final = "refs/heads/main"
 FORK: Final = "fork"
 """The `branch` of a pull request from a fork."""
 RETRY_AFTER_S: Final = 5
+EPOCH_S: Final = 1_750_000_000
+"""The time at which the simulation starts, by the clock that dates the changes."""
 BOB: Final = {"id": 2, "login": "bob"}
 _REPOSITORY: Final = {"id": 7, "full_name": "acme/app", "default_branch": "main", "private": True}
 
@@ -202,7 +206,28 @@ class ModelForge:
             self.is_actions_enabled = path.endswith("/enable")
             return httpx.Response(204)
         document = self._build_document(path, request.url.params, revision)
-        return httpx.Response(404) if document is None else httpx.Response(200, json=document)
+        headers = {"date": formatdate(EPOCH_S + self._now(), usegmt=True)} if path == "/repos/search" else {}
+        return httpx.Response(404) if document is None else httpx.Response(200, json=document, headers=headers)
+
+    def _find_change_time(self, revision: Revision, read: Callable[[Revision], object]) -> str:
+        """Return when a part of the repository last changed in a replica's view, in whole seconds."""
+        changes = (
+            new for old, new in pairwise(self._revisions) if new.at_s <= revision.at_s and read(old) != read(new)
+        )
+        return format_rfc3339(int(EPOCH_S + max((item.at_s for item in changes), default=0)) * 1000)
+
+    def _list_for_owner(self, path: str, params: Mapping[str, str], revision: Revision) -> object:
+        """Show each kind of change only where Gitea does. A release and its tag are not pushed, but made in the web."""
+        if path == "/repos/search":
+            at = self._find_change_time(revision, lambda item: _select_refs(item, is_of_release=False))
+            published = sum(not release.is_draft for release in revision.releases.values())
+            return {"data": [{**_REPOSITORY, "updated_at": at, "release_counter": published}]}
+        if path == "/repos/issues/search":
+            at = self._find_change_time(revision, lambda item: item.pulls)
+            is_listed = revision.pulls and at[:19] >= params["since"][:19]
+            return [{"repository": _REPOSITORY, "updated_at": at}] if is_listed else []
+        at = self._find_change_time(revision, lambda item: _select_refs(item, is_of_release=True))
+        return [{"repo_id": _REPOSITORY["id"], "created": at}]
 
     def _build_document(self, path: str, params: Mapping[str, str], revision: Revision) -> object:
         pulls = {number: _describe(number, pull) for number, pull in revision.pulls.items()}
@@ -217,6 +242,10 @@ class ModelForge:
                     "isArchived": False,
                 }
                 return {"data": {"r0": {**node, "defaultBranchRef": {"name": "main"}, "pushedAt": revision.at_s}}}
+            case ["orgs", "acme"]:
+                return {"id": 1}
+            case ["repos", "search"] | ["repos", "issues", "search"] | ["orgs", "acme", "activities", "feeds"]:
+                return self._list_for_owner(path, params, revision)
             case ["pulls"]:
                 return [pull for pull in pulls.values() if pull["state"] == params["state"]]
             case ["pulls", number]:
@@ -250,6 +279,10 @@ class ModelForge:
                 return None
             case _:
                 raise AssertionError(f"the model forge does not serve {path}")
+
+
+def _select_refs(revision: Revision, *, is_of_release: bool) -> dict[str, str]:
+    return {ref: commit for ref, commit in revision.refs.items() if ref.startswith("refs/tags/r") == is_of_release}
 
 
 def _describe(number: int, pull: PullRequest) -> Document:

@@ -290,7 +290,7 @@ def get_rate_limit(call: RouteCall) -> Reply:
 def list_pulls(call: RouteCall, repo: Repo) -> Reply:
     if not repo.has_pull_requests:  # as on Gitea
         return make_error_reply(404, "Not Found")
-    matching = [pull for pull in reversed(repo.pulls) if pull["state"] == call.query.get("state", "open")]
+    matching = [pull for pull in reversed(repo.pulls) if call.query.get("state", "open") in (pull["state"], "all")]
     if call.query.get("sort") == "updated":
         matching.sort(key=lambda pull: pull.get("updated_at", ""), reverse=True)
     return call.paginate([_serialize_pull(call, repo, pull, "pull-request-simple") for pull in matching])

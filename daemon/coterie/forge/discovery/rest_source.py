@@ -3,7 +3,7 @@
 import base64
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from coterie.forge.client.api import RAW, GitHubApi
 from coterie.forge.client.responses import ApiError, NoSuchOwner, RateLimited
@@ -13,6 +13,14 @@ NOT_FOUND: Final = 404
 _NEWEST_FIRST: Final = {"sort": "pushed", "direction": "desc"}
 
 
+class Endpoint(NamedTuple):
+    """The request that lists an owner's repositories, newest first, and the path of the owner itself."""
+
+    path: str
+    params: Mapping[str, str | int]
+    owner_path: str
+
+
 class RestSource:
     """A `RepositorySource` for one owner that uses one request per repository to list files."""
 
@@ -20,13 +28,13 @@ class RestSource:
         self._api = api
         self._owner = owner
         self.unreadable = 0
-        self._endpoint: tuple[str, dict[str, str | int]] | None = None
+        self._endpoint: Endpoint | None = None
 
     async def iter_pages(self, mode: ScanMode) -> AsyncGenerator[Sequence[ListedRepository]]:
         self.unreadable = 0
         if self._endpoint is None:
-            self._endpoint = await self._find_endpoint()
-        async with aclosing(self._api.iter_pages(*self._endpoint)) as responses:
+            self._endpoint = await self.find_endpoint()
+        async with aclosing(self._api.iter_pages(self._endpoint.path, self._endpoint.params)) as responses:
             async for response in responses:
                 document = response.json()
                 nodes = document.get("data") if isinstance(document, dict) else document
@@ -58,26 +66,24 @@ class RestSource:
             return (await self._api.get(path, accept=RAW)).body
         return base64.b64decode((await self._api.get(path)).json_object().get("content") or "")
 
-    async def _find_endpoint(self) -> tuple[str, dict[str, str | int]]:
-        """Return the path and parameters that list the owner's repositories.
-
-        Organizations and users have different endpoints.
-        """
-        name = self._owner
+    async def find_endpoint(self) -> Endpoint:
+        """Organizations and users have different endpoints. Raise ApiError on failure."""
+        name, organization, user = self._owner, f"/orgs/{self._owner}", f"/users/{self._owner}"
         if self._api.host.dialect.needs_repository_search:
-            owner = await self._get_or_none(f"/orgs/{name}") or await self._get_or_none(f"/users/{name}")
-            if owner is None:
-                raise NoSuchOwner(self._api.host.name, name)
-            return "/repos/search", {"uid": owner.get("id", 0), "exclusive": "true", "sort": "updated", "order": "desc"}
-        owner = await self._get_or_none(f"/users/{name}")
+            for path in (organization, user):
+                if (owner := await self._get_or_none(path)) is not None:
+                    params = {"uid": owner.get("id", 0), "exclusive": "true", "sort": "updated", "order": "desc"}
+                    return Endpoint("/repos/search", params, path)
+            raise NoSuchOwner(self._api.host.name, name)
+        owner = await self._get_or_none(user)
         if owner is None:
             raise NoSuchOwner(self._api.host.name, name)
         if owner.get("type") == "Organization":
-            return f"/orgs/{name}/repos", {**_NEWEST_FIRST}
+            return Endpoint(f"{organization}/repos", _NEWEST_FIRST, organization)
         login = (await self._api.get("/user")).json_object().get("login") if self._api.token else ""
         if str(login).lower() == name.lower():  # /users/NAME/repos lists only public repositories
-            return "/user/repos", {**_NEWEST_FIRST, "affiliation": "owner"}
-        return f"/users/{name}/repos", {**_NEWEST_FIRST}
+            return Endpoint("/user/repos", {**_NEWEST_FIRST, "affiliation": "owner"}, user)
+        return Endpoint(f"{user}/repos", _NEWEST_FIRST, user)
 
     async def _get_or_none(self, path: str) -> dict[str, Any] | None:
         try:

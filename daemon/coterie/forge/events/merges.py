@@ -42,6 +42,10 @@ async def merge_pull_request(git: GitRepository, number: int, base: str, head: s
     return (await git.run_git("commit-tree", "-p", base, "-p", head, "-m", message, tree, environ=environ)).strip()
 
 
+async def has_commit(git: GitRepository, commit: str) -> bool:
+    return await git.query_line("cat-file", "-t", commit) == "commit"
+
+
 async def has_ancestor(git: GitRepository, tip: str, commit: str) -> bool:
     """Return whether `commit` is in the history of `tip`. It need not exist. Raise GitReadError on failure."""
     if await git.run_git("cat-file", "--batch-check=%(objecttype)", stdin=f"{commit}\n") != "commit\n":

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.events.activities import Activity
 from coterie.forge.events.events import RepositoryEvent
-from coterie.forge.events.merges import is_contained, list_changed_paths, merge_pull_request
+from coterie.forge.events.merges import has_commit, is_contained, list_changed_paths, merge_pull_request
 from coterie.forge.events.pushes import BRANCH, Refs, read_commit
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.forge_queries import Document
@@ -86,18 +86,15 @@ class PullRequestEvents:
         """Fetch a pull request's head commit and return it. Only GitHub also publishes a merge commit."""
         has_merge_ref = self.api.host.dialect.has_merge_refs and pull_request["state"] == "open"
         head = parse_commit_id(pull_request["head"]["sha"])
-        if has_merge_ref or not await self._has_commit(head):
+        if has_merge_ref or not await has_commit(self.workflows.git, head):
             await self._fetch_refs(number)
         return await self._require_commit(number, head)
 
     async def _require_commit(self, number: int, value: object) -> str:
         commit = parse_commit_id(value)
-        if not await self._has_commit(commit):
+        if not await has_commit(self.workflows.git, commit):
             raise TryLater(f"the forge does not serve the commit {commit[:7]} of pull request #{number} yet")
         return commit
-
-    async def _has_commit(self, commit: str) -> bool:
-        return await self.workflows.git.query_line("cat-file", "-t", commit) == "commit"
 
 
 def parse_commit_id(value: object) -> str:

@@ -4,17 +4,18 @@ The cursor NEWEST_KEY is the highest number seen so far. Each open pull request 
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
 from math import inf
 from typing import Final
 
 from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL
+from coterie.cluster.runs.fork_requests import get_decision_to_act_on
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.events.activities import (
     UNOPENED,
+    Activity,
     State,
     compute_fingerprints,
     describe_pull_request,
@@ -24,13 +25,14 @@ from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.events.fork_approvals import find_request, request_approval
 from coterie.forge.events.job_effects import is_closed_by_job, is_retargeted_by_job, is_reviewer_changed_by_job
 from coterie.forge.events.job_pushes import JobPushes
-from coterie.forge.events.merges import has_ancestor
+from coterie.forge.events.merges import has_ancestor, has_commit, merge_pull_request
 from coterie.forge.events.pull_request_events import PullRequestEvents, is_from_fork, is_merged, parse_commit_id
+from coterie.forge.events.pull_request_memory import HeldPullRequest, PullRequestMemory
 from coterie.forge.events.pushers import FORGE_ACTIONS_USERS, PusherFinder
 from coterie.forge.events.pushes import BRANCH, Refs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import PULL_PREFIX
-from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
+from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, parse_time
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie_protocols.clock.people import UNKNOWN_USER
@@ -53,6 +55,7 @@ class PullRequestSync:
     job_pushes: JobPushes
     progress: Progress
     recorder: ChangeRecorder
+    memory: PullRequestMemory
     listed: dict[int, Document | None] = field(default_factory=dict[int, Document | None])
     """The pull requests that `run` has read."""
 
@@ -62,15 +65,16 @@ class PullRequestSync:
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
         failed_ms = inf if NEWEST_KEY in cursors else recorder.begin_first_read(NEWEST_KEY)
         newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
-        items = await list_pull_requests(
-            self.api, name, lambda item: newest is not None and int(item["number"]) > newest
+        answer = await self.memory.read(
+            self.api, name, states, lambda item: newest is not None and int(item["number"]) > newest
         )
-        if items is None and await self.workflows.subscription.offers_pull_requests():
+        if answer is None and await self.workflows.subscription.offers_pull_requests():
             recorder.note_missing_list("pull requests", has_refs=bool(self.refs))
-        if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
+        if answer is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
             return
-        listed = self.listed = {int(item["number"]): item for item in items or ()}
-        for number in sorted(states.keys() - listed.keys()):
+        documents, omitted = answer or ({}, set(states))
+        listed = self.listed = {**documents}
+        for number in sorted(omitted):
             found = await fetch_pull_request(self.api, name, number)
             if found is not None or recorder.confirm_absence(f"{PULL_PREFIX}{number}"):
                 listed[number] = found
@@ -129,6 +133,8 @@ class PullRequestSync:
             return []
         if base_ref not in self.refs:  # it may be newer than the fetch
             return [] if self.recorder.confirm_absence(f"base of {PULL_PREFIX}{number}") else None
+        if await self._is_still_held(number, activities, self.refs[base_ref]):
+            return None
         if is_merged(pull_request):  # a list of pull requests does not say who merged them
             name = self.workflows.repository.full_name
             pull_request = await fetch_pull_request(self.api, name, number) or pull_request
@@ -137,7 +143,8 @@ class PullRequestSync:
         head = parse_commit_id(pull_request["head"]["sha"])
         events, has_conflicts = await builder.build(pull_request, activities)
         if has_conflicts:
-            self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
+            notice = f"pull request #{number} does not run: it has merge conflicts"
+            self._hold(number, HeldPullRequest(pull_request, activities, self.refs[base_ref], notice))
             return None
         if not is_fork or is_merged(pull_request):
             events = [event for event in events if await self.workflows.select(event)]
@@ -155,12 +162,9 @@ class PullRequestSync:
         if is_fork and events and not is_merged(pull_request):
             decision, request = await request_approval(self.workflows, self.recorder, events[0])
             if decision == "pending" and request is not None:
-                self.progress.approvals.add(request.id)
                 what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
-                if not self.workflows.starter.node.runs.has_ended(request):
-                    self.progress.notices[f"pull/{number}"] = (
-                        f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
-                    )
+                notice = f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
+                self._hold(number, HeldPullRequest(pull_request, activities, "", notice, request.id))
             if decision != "approved":
                 return [] if decision == "rejected" else None
         elif is_fork and pull_request["state"] != "open":
@@ -175,6 +179,32 @@ class PullRequestSync:
             for item in events
             if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
         ]
+
+    def _hold(self, number: int, held: HeldPullRequest) -> None:
+        if held.request is not None:
+            self.progress.approvals.add(held.request)
+        if held.request is None or self._is_waiting(number, held.document["head"]["sha"]):
+            self.progress.notices[f"pull/{number}"] = held.notice
+        if held.document["state"] == "open":
+            self.memory.held[number] = held
+
+    async def _is_still_held(self, number: int, activities: Sequence[Activity], base: str) -> bool:
+        """Return whether an unchanged pull request has to wait for the same reason, without asking the forge."""
+        held, git = self.memory.held.pop(number, None), self.workflows.git
+        if held is None or held.activities != activities:
+            return False
+        head = held.document["head"]["sha"]
+        if held.request is not None:
+            request = find_request(self.workflows, number, head)
+            is_same = request is not None and request.id == held.request
+            is_held = request and is_same and get_decision_to_act_on(request, self.workflows.starter.node) == "pending"
+        else:
+            is_held = held.base == base or (
+                await has_commit(git, head) and await merge_pull_request(git, number, base, head) is None
+            )
+        if is_held:
+            self._hold(number, held._replace(base=base))
+        return bool(is_held)
 
     async def _find_pusher(self, pull_request: Document, branch: str, before: str, head: str) -> Document:
         """Return the account that pushed a pull request's head, or nothing if no repository has its branch."""
@@ -218,4 +248,4 @@ def _is_open_since(pull_request: Document, since_ms: float) -> bool:
     """Return whether a pull request is open and was created at or after a Unix time. Forges round down to seconds."""
     if since_ms == inf or pull_request["state"] != "open" or not pull_request.get("created_at"):
         return False
-    return (datetime.fromisoformat(pull_request["created_at"]).timestamp() + 1) * 1000 > since_ms
+    return (parse_time(pull_request["created_at"]) + 1) * 1000 > since_ms

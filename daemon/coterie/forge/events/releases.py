@@ -10,13 +10,14 @@ from typing import Final
 
 from coterie.cluster.repository_records import RELEASES, build_release_version
 from coterie.forge.client.api import GitHubApi
+from coterie.forge.client.responses import ApiError
 from coterie.forge.events.activities import describe_release, list_release_activities
 from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.events.job_pushes import JobPushes
 from coterie.forge.events.pushers import FORGE_ACTIONS_USERS
 from coterie.forge.events.pushes import TAG, Refs, read_refs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
-from coterie.forge.repositories.cursors import State
+from coterie.forge.repositories.cursors import CursorStore, State
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS, RELEASES_MAX, Document, list_releases
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
@@ -88,6 +89,16 @@ async def sync_releases(
         await recorder.record(subject, state, await workflows.build_runs(events))
     if not is_waiting:  # the waiting release must still count as new at the next poll
         await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
+
+
+async def have_releases_changed(api: GitHubApi, full_name: str, store: CursorStore) -> bool:
+    """Return whether the newest releases may differ from the cursors, with one request."""
+    try:
+        items = await list_releases(api, full_name) or ()
+    except ApiError:  # the sync reports it, for only this repository
+        return True
+    listed = {f"{_PREFIX}{item['id']}": describe_release(item) for item in items}
+    return listed != {key: state for key, state in store.take_snapshot().values.items() if key.startswith(_PREFIX)}
 
 
 async def _find_displaced(

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Final
 
 from coterie.forge.client.api import GitHubApi
@@ -17,6 +18,8 @@ RELEASES_MAX: Final = 1000
 RECENT_ITEMS: Final = 20
 """The number of closed pull requests and releases that every poll reads."""
 BATCH_SIZE: Final = 100
+OVERLAP_S: Final = 60.0
+"""How much of a list of recent changes is read again, because the forge may show a change later than its time."""
 _ACTIVITY: Final = """
 databaseId nameWithOwner isArchived isPrivate pushedAt
 defaultBranchRef { name target { oid } }
@@ -42,6 +45,11 @@ class RepositoryStatus:
     version: str = ""
     document: Document = field(default_factory=dict[str, Any], compare=False, repr=False)
     """The whole description, if it came from the REST API."""
+
+
+def parse_time(text: str) -> float:
+    """Return the Unix time of a forge's timestamp. Raise TypeError or ValueError if it is malformed."""
+    return datetime.fromisoformat(text).timestamp()
 
 
 async def fetch_status(api: GitHubApi, full_name: str, host_id: str = "") -> RepositoryStatus | None:
@@ -107,8 +115,11 @@ class StatusQuery:
 
     @property
     def fields(self) -> str:
+        return self.select(_ACTIVITY)
+
+    def select(self, selection: str) -> str:
         indexes = range(len(self.items))
-        return " ".join(f"r{index}: repository(owner: $o{index}, name: $n{index}) {{{_ACTIVITY}}}" for index in indexes)
+        return " ".join(f"r{index}: repository(owner: $o{index}, name: $n{index}) {{{selection}}}" for index in indexes)
 
     def read(self, response: GraphQLResponse) -> None:
         """Fill in `statuses`. Raise ApiError if the response is incomplete."""
@@ -149,6 +160,17 @@ async def list_pull_requests(
         api, path, {"state": "closed", **_limit_page(api)}, closed_pages, lambda page: any(map(is_new, page))
     )
     return None if opened is None or closed is None else [*opened, *closed]
+
+
+async def list_updated_pull_requests(api: GitHubApi, full_name: str, since: float) -> list[Document] | None:
+    """Return at least the pull requests that were updated since a Unix time, newest first. Raise ApiError on failure.
+
+    Return None if there are too many, or after a 404.
+    """
+    params = {"state": "all", **api.host.dialect.recently_updated_first, **_limit_page(api)}
+    path, pages = f"/repos/{full_name}/pulls", OPEN_PULL_REQUESTS_MAX // RECENT_ITEMS
+    items = await _list(api, path, params, pages, lambda page: parse_time(page[-1]["updated_at"]) >= since)
+    return items if items and len(items) < OPEN_PULL_REQUESTS_MAX else None
 
 
 async def fetch_pull_request(api: GitHubApi, full_name: str, number: int) -> Document | None:

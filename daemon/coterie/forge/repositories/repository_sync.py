@@ -20,6 +20,7 @@ from coterie.cluster.runs.fork_requests import get_decision_to_act_on
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import is_temporary
 from coterie.forge.events.job_pushes import JobPushes, OpenRecords
+from coterie.forge.events.pull_request_memory import PullRequestMemory
 from coterie.forge.events.pull_requests import PullRequestSync
 from coterie.forge.events.pushers import PusherFinder, Pushers
 from coterie.forge.events.pushes import Refs, read_refs
@@ -78,9 +79,13 @@ class SyncState:
     version_seen_at: float = 0.0
     settled: CursorSnapshot | None = None
     """The cursors after a sync that no replica of the forge can have answered from before `version`."""
+    compared_at: float = field(default_factory=trio.current_time)
+    """When the repository was last compared in full, regardless of its version."""
+    releases_checked_at: float = -inf
     compared: object = None
     """The refs and cursors that were last found to agree."""
     memory: PollMemory = field(default_factory=PollMemory)
+    pulls: PullRequestMemory = field(default_factory=PullRequestMemory)
     outages: HostOutages = field(default_factory=HostOutages)
     open_records: OpenRecords = field(default_factory=OpenRecords)
     approvals: set[RunId] = field(default_factory=set[RunId])
@@ -267,7 +272,9 @@ class RepositorySync:
             state.compared = None if changes.cursors else inputs
             await RefSync(workflows, recorder, job_pushes, finder, progress, register_first).run(changes, pushers)
         if finder is not None and subscription.pull_requests:
-            pulls = PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress, recorder)
+            pulls = PullRequestSync(
+                workflows, finder.api, finder, state.refs, job_pushes, progress, recorder, state.pulls
+            )
             with progress.isolate():
                 await pulls.run()
             with progress.isolate():

@@ -2,11 +2,12 @@
 
 Each member with access says so in a note, which holds its error instead while it cannot reach the repository. The
 leader is the nearest healthy online member. Distance is measured from the repository's owner, so that one member
-polls all of an owner's repositories and can ask about them in one request.
+polls all of an owner's repositories and can ask about them together. Only those whose version has changed are
+synced, and one at a time is compared in full, in case a change has left its version as it was.
 """
 
 import hashlib
-from collections.abc import Collection, Container, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Final
@@ -19,13 +20,15 @@ from coterie.cluster.workflow_modes import acknowledge_modes
 from coterie.forge.client.responses import RateLimited, is_access_error
 from coterie.forge.events.absences import Absences
 from coterie.forge.events.pushers import Pushers
+from coterie.forge.events.releases import have_releases_changed
 from coterie.forge.hosts import is_public_host, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_queries import fetch_statuses
-from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
+from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.sync.added import AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
+from coterie.forge.sync.owner_activity import OwnerActivity
 from coterie.node.interface import Node
 from coterie.system.changes import Watcher
 from coterie.system.error_boundaries import contain_errors
@@ -57,6 +60,10 @@ STALL_PROBLEM: Final = (
     f"a poll has not finished after {STALL_S:g} s (the host may be slow, or limit the rate of requests)"
 )
 TICK_S_MIN: Final = 0.05
+COMPARISON_INTERVAL_S: Final = 600.0
+"""How often a repository is synced although its version is unchanged. Each poll of an owner does that for only one."""
+RELEASE_CHECKS_PER_POLL_MAX: Final = 3
+"""How many repositories of an owner are asked for their releases, if the version does not cover them."""
 
 Target = tuple[Repository, AddedEntry]
 
@@ -95,6 +102,8 @@ class AddedPoller:
     _busy: dict[str, float] = field(default_factory=dict[str, float])
     """When each poll in progress became due."""
     _absences: Absences = field(default_factory=Absences)
+    _activities: dict[tuple[str, str, str], OwnerActivity] = field(default_factory=dict)
+    """By host, owner and digest of the token."""
     _started_at: float = -inf
     _heard_at: dict[PeerId, float] = field(default_factory=dict[PeerId, float])
     """When each other poller's first announcement since the start was noticed."""
@@ -162,7 +171,7 @@ class AddedPoller:
                         log.warning("cannot update the list of pollers", reason=error.message)
                         targets, deadline = [], trio.current_time() + ELECTION_INTERVAL_S
                     for batch in self._take_due(targets):
-                        nursery.start_soon(self._poll_in_background, batch)
+                        nursery.start_soon(self.poll, batch, self._schedule)
                     await trio.sleep(TICK_S_MIN)
                     with trio.move_on_at(min((deadline, *self._next_at.values()))):
                         await self._wait_for_change(self._changes)
@@ -241,22 +250,19 @@ class AddedPoller:
         )
 
     def group_into_batches(self, targets: Sequence[Target]) -> list[list[Target]]:
-        """Group the repositories about which one request can ask: those of one owner on GitHub."""
+        """Group the repositories about which the same requests can ask: those of one owner on a forge."""
         batches: dict[object, list[Target]] = {}
         for repository, entry in targets:
             owner = entry.location, entry.token, repository.full_name.partition("/")[0].lower()
-            dialect = DIALECTS.get(entry.host_type)
-            key = owner if dialect and dialect.has_graphql else repository.id
+            key = owner if entry.host_type in DIALECTS else repository.id
             batches.setdefault(key, []).append((repository, entry))
         return list(batches.values())
 
-    async def _poll_in_background(self, batch: Sequence[Target]) -> None:
-        wait_s = await self.poll(batch)
-        for repository, entry in batch:
-            interval_s = self._get_interval_s(entry) if self.is_leader(repository) else RECOVERY_INTERVAL_S
-            self._next_at[repository.id] = trio.current_time() + max(wait_s, interval_s)
-            self._urgent_at[repository.id] = trio.current_time() + max(wait_s, self._get_interval_s(entry))
-            del self._busy[repository.id]
+    def _schedule(self, repository: Repository, entry: AddedEntry, wait_s: float) -> None:
+        interval_s = self._get_interval_s(entry) if self.is_leader(repository) else RECOVERY_INTERVAL_S
+        self._next_at[repository.id] = trio.current_time() + max(wait_s, interval_s)
+        self._urgent_at[repository.id] = trio.current_time() + max(wait_s, self._get_interval_s(entry))
+        del self._busy[repository.id]
         if self._changes is not None:
             self._changes.notify([None])
 
@@ -266,29 +272,72 @@ class AddedPoller:
         default_s = max(self.interval_s, PUBLIC_HOST_INTERVAL_S if is_public_host(entry.location) else 0.0)
         return self.forge_interval_s or default_s
 
-    async def poll(self, batch: Sequence[Target]) -> float:
-        """Poll repositories that share a host and a token. Return the seconds that the host asks to wait, or 0."""
-        versions: dict[str, str] = {}
+    async def poll(
+        self, batch: Sequence[Target], on_done: Callable[[Repository, AddedEntry, float], None] = lambda *_: None
+    ) -> None:
+        """Poll repositories that share a host and a token.
+
+        Each is passed to `on_done` with the seconds that the host asks to wait, so that a long sync delays no others.
+        """
         try:
             with contain_errors():
-                if batch[0][1].host_type in DIALECTS:
-                    api = await self.added.get_api(*batch[0])
-                    by_host_id = await fetch_statuses(
-                        api, {entry.host_id: repository.full_name for repository, entry in batch}
-                    )
-                    statuses = {entry.id: by_host_id[entry.host_id] for _, entry in batch}
-                    self.added.record_statuses(statuses)
-                    versions = {id_: status.version for id_, status in statuses.items() if status}
+                versions = await self._fetch_versions(batch) if batch[0][1].host_type in DIALECTS else {}
         except UserError as error:
             if is_access_error(error):
                 self.added.clients.discard(parse_host(batch[0][1].location, self.added.clients.environment))
-            for repository, _ in batch:
+            for repository, entry in batch:
                 await self._report(repository, error)
-            return error.wait_s if isinstance(error, RateLimited) else 0.0
+                on_done(repository, entry, error.wait_s if isinstance(error, RateLimited) else 0.0)
+            return
+
+        async def sync(repository: Repository, entry: AddedEntry) -> None:
+            if (dialect := DIALECTS.get(entry.host_type)) and dialect.has_owner_feeds:
+                self.added.record_statuses({repository.id: None})  # the version does not vouch for its name
+            await self.sync_one(repository, entry, versions.get(entry.host_id, ""))
+            on_done(repository, entry, 0.0)
+
+        oldest = min(self._list_states(batch), key=lambda state: state.compared_at, default=None)
+        if oldest is not None and trio.current_time() >= oldest.compared_at + COMPARISON_INTERVAL_S:
+            oldest.settled, oldest.compared_at = None, trio.current_time()
         async with trio.open_nursery() as nursery:
             for repository, entry in batch:
-                nursery.start_soon(self.sync_one, repository, entry, versions.get(repository.id, ""))
-        return 0.0
+                if self._is_unchanged(repository, versions.get(entry.host_id, "")):
+                    on_done(repository, entry, 0.0)
+                else:
+                    nursery.start_soon(sync, repository, entry)
+
+    async def _fetch_versions(self, batch: Sequence[Target]) -> Mapping[str, str]:
+        """Return the versions that the forge offers, by its IDs. Raise UserError on failure."""
+        api = await self.added.get_api(*batch[0])
+        if not api.host.dialect.has_owner_feeds:
+            statuses = await fetch_statuses(api, {entry.host_id: repository.full_name for repository, entry in batch})
+            self.added.record_statuses({entry.id: statuses[entry.host_id] for _, entry in batch})
+            return {host_id: status.version for host_id, status in statuses.items() if status}
+        owner = batch[0][0].full_name.partition("/")[0].lower()
+        key = api.host.web, owner, api.token.digest if api.token else ""
+        versions = await self._activities.setdefault(key, OwnerActivity(owner)).fetch_versions(api)
+        listeners = sorted(filter(self._awaits_releases, self._list_states(batch)), key=lambda s: s.releases_checked_at)
+        for state in listeners[:RELEASE_CHECKS_PER_POLL_MAX]:
+            state.releases_checked_at, subscription = trio.current_time(), state.subscription
+            if await have_releases_changed(api, subscription.repository.full_name, subscription.cursors):
+                state.settled = None
+        return versions
+
+    def _list_states(self, batch: Sequence[Target]) -> list[SyncState]:
+        return [state for repository, _ in batch if (state := self.sync.states.get(repository.id))]
+
+    def _awaits_releases(self, state: SyncState) -> bool:
+        """Return whether a repository that will not be synced anyway has a workflow for releases."""
+        registrations = map(self.added.node.coterie.registrations.get, state.registered_names)
+        return state.settled is not None and any(item and "release" in item.op.events for item in registrations)
+
+    def _is_unchanged(self, repository: Repository, version: str) -> bool:
+        """Return whether a repository's last subscription still applies, and a sync at `version` would do nothing."""
+        node, state = self.added.node, self.sync.states.get(repository.id)
+        if state is None or read_pollers(node, repository).get(node.me) != READY:
+            return False
+        last = state.subscription
+        return last.repository.with_options_of(repository) == last.repository and self.sync.is_current(last, version)
 
     async def sync_one(
         self,

@@ -6,10 +6,12 @@ from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from random import Random
+from unittest.mock import AsyncMock, Mock, patch
 
 import httpx
 import pytest
+import trio
 
 from coterie.actions.runner.caches import get_cache_scopes
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
@@ -22,7 +24,10 @@ from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.wanted import compute_wanted
+from coterie.forge.repositories import commit_workflows
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
+from coterie.forge.sync import added_poller
+from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -735,3 +740,114 @@ async def test_an_older_member_gets_no_tree_by_which_to_reuse_results(
         view = await approver.service.add(f"{github.url}/acme/app", "", "", None, reuse_results=reuses)
         for texts in (view.warnings, approver.service.list_repositories()[0].warnings):  # `doctor` prints the latter
             assert any("gate deployments" in text for text in texts) == (reuses and has_older_member)
+
+
+async def record_requests(harness: RepositoryHarness, github: FakeForge) -> list[str]:
+    """Poll, and return the requests about pull requests and the refs that were fetched for them."""
+    fetch, count = Mirrors.fetch_record, len(github.requests)
+    with patch.object(Mirrors, "fetch_record", autospec=True, side_effect=fetch) as spy:
+        await harness.poll()
+    refspecs = [refspec for call in spy.call_args_list for refspec in call.args[4]]
+    return [*(request.target for request in github.requests[count:] if "/pulls" in request.target), *refspecs]
+
+
+async def test_a_push_asks_nothing_about_pull_requests_that_wait(harness: RepositoryHarness, github: FakeForge) -> None:
+    github.state.push("bob/app", {"a": "1"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    lists = await record_requests(harness, github)
+    open_pull_request(github, {"a": "2\n"})
+    open_pull_request(github, {"b": "1"}, fork="bob/app")
+    github.state.push("acme/app", {"a": "3\n"})
+    await harness.poll()
+    problems = harness.service.list_repositories()[0].problems
+    assert ["merge conflicts" in problems[0], "is from a fork" in problems[1]] == [True, True]
+    for change in (partial(push, github, "refs/heads/other"), partial(github.state.push, "acme/app")):
+        change({"c": "1"})
+        assert await record_requests(harness, github) == lists
+        assert harness.service.list_repositories()[0].problems == problems
+    github.state.push("acme/app", {"a": "2\n"})
+    await harness.poll()
+    assert harness.list_plans()[-1].git.ref == "refs/pull/1/merge"
+    assert harness.service.list_repositories()[0].problems == problems[1:]
+
+
+async def test_of_many_pull_requests_only_the_updated_ones_are_read(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    def date(minute: int) -> dict[str, str]:
+        return {"updated_at": format_rfc3339(minute * 60_000)}
+
+    async def poll() -> list[str]:
+        repo.pushed_at += 1
+        return await record_requests(harness, github)
+
+    repo, first = github.state.repos["acme/app"], open_pull_request(github, {"b": "1"})
+    repo.pulls[:] = [{**first, "number": number, **date(number)} for number in range(1, 151)]
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    assert len(await poll()) == 1
+    repo.pulls[1] |= {"head": {**first["head"], "sha": push(github, "refs/pull/2/head", {"a": "2\n"})}, **date(160)}
+    github.state.push("acme/app", {"a": "3\n"})
+    await poll()
+    for pull in repo.pulls[2 : 2 + RECENT_ITEMS]:  # they displace the one with conflicts from the first page
+        pull |= date(170 + pull["number"] * 2)
+    repo.pulls[0] |= {"state": "closed", **date(170)}
+    await poll()
+    assert len(await poll()) == 1
+    github.state.push("acme/app", {"a": "2\n"})
+    await poll()
+    assert [(plan.payload["number"], plan.payload["action"]) for plan in harness.list_plans()] == [
+        (1, "closed"),
+        (2, "synchronize"),
+    ]
+
+
+async def test_a_change_that_keeps_the_version_is_found_by_the_slow_comparison(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    github.state.push("acme/app", {CI: f"on: push\n{JOBS}"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    await harness.poll()
+    await harness.poll()
+    commit = push(github, "refs/heads/unlisted", {"b": "1"})
+    github.state.repos["acme/app"].pushed_at -= 1
+    await harness.poll()
+    assert harness.list_plans() == []
+    monkeypatch.setattr(added_poller, "COMPARISON_INTERVAL_S", 0.0)
+    await harness.poll()
+    assert [plan.git.sha for plan in harness.list_plans()] == [commit]
+
+
+async def test_a_long_sync_does_not_delay_the_other_repositories_of_its_owner(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    github.state.push("acme/other", {CI: f"on: push\n{JOBS}"})
+    slow = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    await harness.service.add(f"{github.url}/acme/other", "", "", None)
+    async with harness.service.sync.states[slow.id].lock, trio.open_nursery() as nursery:
+        nursery.start_soon(harness.service.added_poller.run)
+        for version in "12":
+            commit = github.state.push("acme/other", {"a": version}).commit
+            with trio.fail_after(120), harness.peer.node.changes.watch() as changes:
+                async for _ in changes:
+                    if commit in [plan.git.sha for plan in harness.list_plans()]:
+                        break
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_large_history_fails_only_the_workflow_that_asks_for_it(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    monkeypatch.setattr(harness.node.blobs, "_blob_bytes_max", 200_000)
+    for text in (Random(1).randbytes(300_000).hex(), "1"):
+        github.state.push("acme/app", {"large": text})
+    job = "jobs: {a: {runs-on: nowhere, steps: [{uses: actions/checkout@v5, with: {fetch-depth: %d}}]}}"
+    depths = {"all": 0, "one": 1, "same": 1, "two": 2}
+    github.state.push("acme/app", {f"{WORKFLOWS_DIR}/{name}.yml": f"on: push\n{job % n}" for name, n in depths.items()})
+    with patch.object(commit_workflows, "pack_commit", side_effect=commit_workflows.pack_commit) as spy:
+        await harness.poll()
+    runs = {Path(plan.file).stem: op for plan, op in zip(harness.list_plans(), harness.list_submits(), strict=True)}
+    assert {name: op.source is not None for name, op in runs.items()} == {name: n > 0 for name, n in depths.items()}
+    assert runs["one"].source == runs["same"].source != runs["two"].source
+    assert [call.args[4] for call in spy.call_args_list].count(f"on: push\n{job % 1}") == 1
+    assert b"lower `fetch-depth`" in harness.node.blobs.read_bytes(runs["all"].plan)
