@@ -48,6 +48,9 @@ class FakePeople:
     permissions: dict[str, object] = field(default_factory=lambda: {APP.id: "read"})
     calls: list[tuple] = field(default_factory=list)
 
+    async def estimate_permissions(self, person, repository_ids):
+        return {}
+
     async def fetch_permission(self, person, repository_id):
         if isinstance(permission := self.permissions.get(repository_id, "none"), Exception):
             raise permission

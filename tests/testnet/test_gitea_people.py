@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from coterie.features.people.web.viewers import PermissionCache
 from coterie.forge.permissions import is_gitea_bot, is_team_member, parse_person
 from coterie.system.wall_clock import unix_ms
 from support.gitea import ADMIN, serve_gitea
@@ -100,3 +101,41 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
             assert await harness.people.fetch_permission(people[ADMIN], view.id) == "write", "it only looks inactive"
             gitea.request("PATCH", "/admin/users/bob", {"login_name": "bob", "restricted": True})
             assert not await is_gitea_bot(api, people[ADMIN])
+
+
+async def test_permissions_for_many_repositories_agree_with_those_for_each(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.features.people.web.viewers.LOOKUP_S_MAX", WAIT_S_MAX)
+    with serve_gitea(logs_requests=True) as gitea:
+        names, harness = [f"r{number}" for number in range(6)], RepositoryHarness(tmp_path, gitea.get_environment())
+        for name in names:
+            gitea.request("POST", "/orgs/acme/repos", {"name": name, "private": name != "r5"})
+        for login in ("bob", "reader", "stranger", "root", "banned"):
+            gitea.create_user(login)
+        for role, logins, repositories in (("write", ("bob", "banned"), names[:3]), ("read", ("reader",), names[:4])):
+            team = {"name": role, "permission": "read", "units_map": {"repo.code": role, "repo.issues": "read"}}
+            path = f"/teams/{gitea.request('POST', '/orgs/acme/teams', team)['id']}"
+            for item in (*(f"members/{login}" for login in logins), *(f"repos/acme/{name}" for name in repositories)):
+                gitea.request("PUT", f"{path}/{item}")
+        gitea.request("PUT", "/repos/acme/r3/collaborators/reader", {"permission": "write"})
+        gitea.request("PUT", "/repos/acme/r4/collaborators/stranger", {"permission": "read"})
+        gitea.request("PATCH", "/admin/users/root", {"login_name": "root", "admin": True})
+        gitea.request("PATCH", "/admin/users/banned", {"login_name": "banned", "prohibit_login": True})
+        async with harness.start():
+            ids = [(await harness.service.add(f"{gitea.url}/acme/{name}", "", "", None)).id for name in names]
+            host = (await harness.service.find_access(ids[0])).host
+            for login, expected, lookups in (
+                ("bob", "write write write none none read", 3),
+                ("reader", "read read read write none read", 6),
+                ("stranger", "none none none none read read", 3),
+                ("root", "write write write write write write", 6),
+                ("banned", "none none none none none none", 5),
+            ):
+                person = parse_person(host, gitea.request("GET", f"/users/{login}"))
+                viewer = await PermissionCache(harness.peer.node, harness.people).fetch_viewer(person)
+                assert gitea.log.read_text().count(f"/{login}/permission") <= lookups
+                found = [
+                    "write" if id_ in viewer.writable else "read" if id_ in viewer.readable else "none" for id_ in ids
+                ]
+                assert found == expected.split() == [await harness.people.fetch_permission(person, id_) for id_ in ids]

@@ -110,22 +110,32 @@ class _UnitTeam(NamedTuple):
     path: str
     name: str
     permission: Permission
+    is_admin: bool
 
 
-async def _list_unit_teams(api: GitHubApi, full_name: str) -> list[_UnitTeam]:
-    """Return the teams, writers first, that grant access to the code without Gitea's overall permission showing it."""
-
+async def _list_teams(api: GitHubApi, path: str) -> list[_UnitTeam]:
     def parse(team: Mapping[str, Any]) -> _UnitTeam:
         code = _PERMISSIONS.get((team.get("units_map") or {}).get("repo.code", ""), "none")
-        is_shown = team.get("permission") in ("admin", "owner")
-        return _UnitTeam(f"/teams/{int(team['id'])}", str(team["name"]), "none" if is_shown else code)
+        is_admin = team.get("permission") in ("admin", "owner")
+        return _UnitTeam(f"/teams/{int(team['id'])}", str(team["name"]), "write" if is_admin else code, is_admin)
 
     try:
-        teams = await api.list_all(f"/repos/{full_name}/teams", parse)
+        return await api.list_all(path, parse)
     except ApiError as error:
         if not is_denied(error) and error.status != 405:  # the owner is not an organization
             raise
         return []
+
+
+async def list_writing_teams(api: GitHubApi, owner: str, person: Person) -> list[str]:
+    """Return the API paths of the teams on Gitea or Forgejo through which a person may write code."""
+    teams = [team for team in await _list_teams(api, f"/orgs/{owner}/teams") if team.permission == "write"]
+    return [team.path for team in teams if await _is_in_gitea_team(api, team.path, team.name, person)]
+
+
+async def _list_unit_teams(api: GitHubApi, full_name: str) -> list[_UnitTeam]:
+    """Return the teams, writers first, that grant access to the code without Gitea's overall permission showing it."""
+    teams = [team for team in await _list_teams(api, f"/repos/{full_name}/teams") if not team.is_admin]
     return [team for wanted in ("write", "read") for team in teams if team.permission == wanted]
 
 

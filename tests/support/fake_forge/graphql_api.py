@@ -89,7 +89,15 @@ def _resolve_owner(call: RouteCall, login: str) -> Any:
 def _resolve_repository(call: RouteCall, owner: str, name: str) -> Any:
     repo = call.forge.state.repos.get(f"{owner}/{name}".lower())
     missing = RuntimeError(f"Could not resolve to a Repository with the name '{owner}/{name}'.", "NOT_FOUND")
-    return _make_repo_node(repo) if repo else missing
+    if repo is None or repo.fails:
+        return _make_repo_node(repo) if repo else missing
+
+    def collaborators(login: str, **_: Any) -> dict[str, Any]:
+        role, user = repo.collaborators.get(login, "none"), {"databaseId": call.forge.state.accounts.get(login)}
+        return {"edges": [] if role == "none" else [{"permission": role.upper(), "node": user}]}
+
+    visibility = "PRIVATE" if repo.private else "PUBLIC"
+    return {**_make_repo_node(repo), "collaborators": collaborators, "visibility": visibility}
 
 
 def _make_repo_node(repo: Repo) -> Any:

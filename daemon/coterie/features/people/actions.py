@@ -1,7 +1,10 @@
 """Acts on behalf of people. Each action asks the forge for the person's permission, with this member's credential."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+import structlog
 
 from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.requests import RerunRequest
@@ -10,6 +13,7 @@ from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import require_capacity
 from coterie.cluster.view_builders import format_run_command
 from coterie.forge.client.api import GitHubApi
+from coterie.forge.permission_estimates import estimate_permissions
 from coterie.forge.permissions import Permission, fetch_permission, is_team_member, resolve_approver
 from coterie.forge.sync.service import RepositoryService
 from coterie.node.interface import Node
@@ -21,7 +25,19 @@ from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.authority.environments import is_self_review
 
+ESTIMATED_REPOSITORIES_MIN: Final = 4
+"""For fewer repositories of an owner, it takes no more requests to ask about each."""
+
 _Gates = Sequence[tuple[TaskSpec, Gate]]
+
+log = structlog.get_logger(__name__)
+
+
+class Estimate(NamedTuple):
+    """A permission that counts once it is confirmed for one repository of the `group` with the same estimate."""
+
+    group: int
+    permission: Permission
 
 
 class _UnknownActor(NotAllowed):
@@ -53,6 +69,26 @@ class PersonActions:
     async def fetch_permission(self, person: Person, repository_id: str) -> Permission:
         """Return a person's permission, which is `none` if this machine has no token for the repository."""
         return (await self._fetch_access(person, repository_id)).permission
+
+    async def estimate_permissions(self, person: Person, repository_ids: Container[str]) -> dict[str, Estimate]:
+        """Return those estimates that the forge offers, by repository ID. A failure only omits some."""
+        poller, estimates = self.repositories.added_poller, dict[str, Estimate]()
+        records = (item for item in self.node.coterie.repositories if item.name.startswith(f"{person.host}/"))
+        targets = [
+            (item, own) for item in records if item.id in repository_ids and (own := poller.added.find_entry(item))
+        ]
+        for group, batch in enumerate(poller.group_into_batches(targets)):
+            if len(batch) < ESTIMATED_REPOSITORIES_MIN:
+                continue
+            try:
+                api = await poller.added.get_api(*batch[0])
+                names = {entry.host_id: item.full_name for item, entry in batch}
+                found = await estimate_permissions(api, names, person) if api.token else {}
+            except UserError as error:
+                log.info("cannot list permissions", repository=batch[0][0].name, reason=error.message)
+                continue
+            estimates |= {item.id: Estimate(group, found[own.host_id]) for item, own in batch if own.host_id in found}
+        return estimates
 
     async def rerun(self, person: Person, run_id: str, *, failed: bool = False, job: str | None = None) -> RunId:
         run = await self._find_changeable(person, run_id)

@@ -24,6 +24,7 @@ from coterie.features.people.settings import WebServerConfig
 from coterie.features.people.web.assembly import build_web_server
 from coterie.features.people.web.routes import Backend
 from coterie.features.people.web.sessions import PersonSessions
+from coterie.features.people.web.viewers import PermissionCache
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError
 from coterie.forge.command_syntax import parse_command
@@ -484,3 +485,21 @@ async def test_lists_count_called_jobs_once_and_deployments_have_names(world: Wo
     assert describe_row(row).done == "2 jobs"
     [environment] = (await overview.list_deployments(row["repository"])).environments
     assert (environment.current.job, environment.current.job_name) == ("call / a", "call / Ship it")
+
+
+async def test_a_persons_permissions_take_a_few_requests_for_all_repositories(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.features.people.web.viewers.LOOKUP_S_MAX", 600.0)
+    github, harness, roles = world.github, world.harness, ["write", "write", "write", "read", "read", "none", "none"]
+    expected = {world.id: "write"}
+    for number, role in enumerate(roles):
+        github.state.push(f"acme/r{number}", {"a": "1"}, private=True).collaborators["bob"] = role
+        expected[(await harness.service.add(f"{github.url}/acme/r{number}", "", "", None)).id] = role
+    count, bob = len(github.requests), world.get_person("bob")
+    viewer = await PermissionCache(harness.peer.node, harness.people).fetch_viewer(bob)
+    assert viewer.readable == {id_ for id_, role in expected.items() if role != "none"}
+    assert viewer.writable == {id_ for id_, role in expected.items() if role == "write"}
+    assert sum(request.target.endswith("/permission") for request in github.requests[count:]) == len(set(roles))
+    successor = replace(bob, id="999")  # the login has passed to someone else
+    assert not (await PermissionCache(harness.peer.node, harness.people).fetch_viewer(successor)).readable

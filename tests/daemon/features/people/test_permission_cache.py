@@ -1,6 +1,7 @@
 """A person's repositories while the forge is slow."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -18,7 +19,8 @@ def build_cache(count: int, delay_s: float) -> PermissionCache:
 
     repositories = [SimpleNamespace(id=str(number), name=f"forge.test/acme/{number}") for number in range(count)]
     replica = SimpleNamespace(coterie=SimpleNamespace(repositories=repositories))
-    return PermissionCache(replica, SimpleNamespace(fetch_permission=fetch_permission))
+    people = SimpleNamespace(fetch_permission=fetch_permission, estimate_permissions=AsyncMock(return_value={}))
+    return PermissionCache(replica, people)
 
 
 async def test_a_forge_that_keeps_answering_hides_no_repository_after_a_pause(autojump_clock) -> None:

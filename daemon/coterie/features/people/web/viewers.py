@@ -6,7 +6,7 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.features.people.actions import PersonActions
+from coterie.features.people.actions import Estimate, PersonActions
 from coterie.forge.permissions import Permission
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.people import Person
@@ -76,13 +76,21 @@ class PermissionCache:
         names, now = {item.id: item.name for item in self._replica.coterie.repositories}, trio.current_time()
         entry.answers = answers = {id_: item for id_, item in entry.answers.items() if id_ in names and now < item[1]}
         with trio.move_on_after(LOOKUP_S_MAX) as scope:
-            for id_ in names.keys() - answers.keys():
+            missing, estimates, confirmed = names.keys() - answers.keys(), dict[str, Estimate](), set[Estimate]()
+            with trio.move_on_after(LOOKUP_S_MAX / 2):
+                estimates = await self._people.estimate_permissions(person, missing)
+            for id_ in sorted(missing, key=lambda id_: (id_ not in estimates, id_)):
+                if (estimate := estimates.get(id_)) and estimate in confirmed:
+                    answers[id_] = estimate.permission, now + PERMISSION_S
+                    continue
                 try:
                     answers[id_] = await self._people.fetch_permission(person, id_), now + PERMISSION_S
                 except UserError as error:
                     log.warning("cannot look up a permission", name=names[id_], reason=error.message, hint=error.hint)
-                else:
-                    scope.deadline = min(trio.current_time() + LOOKUP_S_MAX, now + ROUND_S_MAX)
+                    continue
+                scope.deadline = min(trio.current_time() + LOOKUP_S_MAX, now + ROUND_S_MAX)
+                if estimate and estimate.permission == answers[id_][0]:
+                    confirmed.add(estimate)
         if scope.cancelled_caught:
             log.warning("the forge is slow to tell permissions", login=person.login, missing=len(names) - len(answers))
         return Viewer(
