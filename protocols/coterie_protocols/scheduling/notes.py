@@ -85,11 +85,18 @@ class NoteIndex:
         self._notes: dict[str, dict[str, dict[PeerId, _Entry]]] = {}
         self._replaced: dict[tuple[str, str, PeerId], list[_Entry]] = {}
         """By topic, key and author, oldest first."""
+        self._resolved: dict[str, tuple[Authority, Mapping[str, NoteValue]]] = {}
+        """The results of `get_topic`. Idle services read the notes of every repository every few seconds."""
+
+    def clear_cache(self) -> None:
+        """Call this for each event. It may fork a log, on whose order an author's past roles depend."""
+        self._resolved.clear()
 
     def add(self, header: Header, index: int, op: Note, authority: Authority) -> None:
         """Record op `index` of an event. An unauthorized note never displaces an earlier one."""
         order, keeps_all = (header.lamport, header.cid, index), _is_protective(op.topic)
         topic = self._notes.setdefault(op.topic, {})
+        self._resolved.pop(op.topic, None)
         for key, text in op.entries.items():
             by_author = topic.setdefault(key, {})
             entry: _Entry = order, NoteValue(text, header.time_ms), header
@@ -101,6 +108,7 @@ class NoteIndex:
 
     def prune(self, horizon: Horizon, authority: Authority) -> None:
         """Forget the notes that a valid note below the horizon has replaced."""
+        self.clear_cache()
         for (topic, key, author), entries in self._replaced.items():
             for position, (_, value, header) in reversed(list(enumerate((*entries, self._notes[topic][key][author])))):
                 if horizon.covers(header) and is_note_authorized(header, topic, key, value.text, authority):
@@ -129,8 +137,12 @@ class NoteIndex:
 
     def get_topic(self, topic: str, authority: Authority) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""
-        values = {key: self.get(topic, key, authority) for key in self._notes.get(topic, {})}
-        return {key: value for key, value in values.items() if value is not None}
+        if topic not in self._notes:
+            return {}
+        if topic not in self._resolved or self._resolved[topic][0] is not authority:
+            values = {key: self.get(topic, key, authority) for key in self._notes[topic]}
+            self._resolved[topic] = authority, {key: value for key, value in values.items() if value is not None}
+        return self._resolved[topic][1]
 
     def get(self, topic: str, key: str, authority: Authority) -> NoteValue | None:
         """Return the effective note for a key, or None if the key has no value."""

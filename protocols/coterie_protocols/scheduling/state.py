@@ -127,6 +127,7 @@ class State:
 
     def apply(self, event: Event) -> set[Touched]:
         """Apply an event whose parents have been applied, and return the runs and tasks that it may have changed."""
+        self._notes.clear_cache()
         touched = self._apply_to_sequence(event)
         if self._clock.horizon.covers(event.header):
             return touched | self._apply_below_horizon(event)

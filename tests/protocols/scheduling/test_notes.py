@@ -151,3 +151,15 @@ def test_only_an_admin_can_undo_the_revocation_of_a_run_link(author: int) -> Non
     history.write(POLLER, Note(topic, {"run": "revoked"}))
     history.write(author, Note(topic, {"run": "", "*": ""}))
     assert texts(observe(history).state, topic) == {"run": "revoked", "*": "second"}
+
+
+def test_a_topic_is_resolved_again_only_after_an_event() -> None:
+    pen = EventBuilder()
+    pen.join(2)
+    first = pen.write(2, Note("t", {"a": "1"}))
+    observer = observe(pen)
+    assert observer.state.get_notes("t") is observer.state.get_notes("t")
+    observer.receive(pen.write(2, Note("t", {"b": "2"})))
+    assert texts(observer.state) == {"a": "1", "b": "2"}
+    observer.receive(pen.remove(1, 2, first, parents=[]))
+    assert texts(observer.state) == {"a": "1"}

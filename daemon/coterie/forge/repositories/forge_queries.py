@@ -167,7 +167,7 @@ async def list_updated_pull_requests(api: GitHubApi, full_name: str, since: floa
 
     Return None if there are too many, or after a 404.
     """
-    params = {"state": "all", **api.host.dialect.recently_updated_first, **_limit_page(api)}
+    params: dict[str, str | int] = {"state": "all", **api.host.dialect.recently_updated_first, **_limit_page(api)}
     path, pages = f"/repos/{full_name}/pulls", OPEN_PULL_REQUESTS_MAX // RECENT_ITEMS
     items = await _list(api, path, params, pages, lambda page: parse_time(page[-1]["updated_at"]) >= since)
     return items if items and len(items) < OPEN_PULL_REQUESTS_MAX else None

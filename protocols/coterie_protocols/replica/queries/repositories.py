@@ -2,10 +2,12 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Final
 
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.notes import is_authorized_poller
+from coterie_protocols.scheduling.notes import NoteValue, is_authorized_poller
 from coterie_protocols.scheduling.repositories import (
     INDEX_TOPIC,
     REMOVED,
@@ -16,6 +18,8 @@ from coterie_protocols.scheduling.repositories import (
 )
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
+
+PARSED_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,4 +90,9 @@ class RepositoryQueries:
 
     def _read(self, repository_id: str, subject: str = "record") -> Repository | None:
         notes = self._state.get_notes(build_topic(repository_id, subject))
-        return parse_repository_untrusted(repository_id, {key: note.text for key, note in notes.items()})
+        return _parse(repository_id, tuple(notes.items()))
+
+
+@lru_cache(PARSED_MAX)
+def _parse(repository_id: str, notes: tuple[tuple[str, NoteValue], ...]) -> Repository | None:
+    return parse_repository_untrusted(repository_id, {key: note.text for key, note in notes})
