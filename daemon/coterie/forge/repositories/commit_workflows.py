@@ -414,11 +414,9 @@ class CommitWorkflows:
         try:
             served = await pack_commit(self.git, commit, ref, path, workflow, others.values(), can_fetch)
             blob = await trio.to_thread.run_sync(blobs.put_file, path)
-        except BlobTooLarge as error:
-            raise UserError(
-                error.message.replace(str(path), f"commit {commit[:7]}, with the history that the workflow asks for,"),
-                "lower `fetch-depth` in its checkout steps, or raise blob_bytes_max on every machine",
-            ) from None
+        except BlobTooLarge as error:  # a failed run shows no hint
+            problem = error.message.replace(str(path), f"commit {commit[:7]}, with the history that was asked for,")
+            raise UserError(f"{problem}; lower `fetch-depth`, {error.hint}") from None
         finally:
             path.unlink(missing_ok=True)
         self._archives |= {(commit, ref, text): blob for text in served}

@@ -60,7 +60,7 @@ STALL_PROBLEM: Final = (
     f"a poll has not finished after {STALL_S:g} s (the host may be slow, or limit the rate of requests)"
 )
 TICK_S_MIN: Final = 0.05
-COMPARISON_INTERVAL_S: Final = 600.0
+COMPARISON_INTERVAL_S: Final = 1800.0
 """How often a repository is synced although its version is unchanged. Each poll of an owner does that for only one."""
 RELEASE_CHECKS_PER_POLL_MAX: Final = 3
 """How many repositories of an owner are asked for their releases, if the version does not cover them."""

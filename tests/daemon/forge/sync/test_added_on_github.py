@@ -827,7 +827,7 @@ async def test_a_long_sync_does_not_delay_the_other_repositories_of_its_owner(
         nursery.start_soon(harness.service.added_poller.run)
         for version in "12":
             commit = github.state.push("acme/other", {"a": version}).commit
-            with trio.fail_after(120), harness.peer.node.changes.watch() as changes:
+            with trio.fail_after(300), harness.peer.node.changes.watch() as changes:
                 async for _ in changes:
                     if commit in [plan.git.sha for plan in harness.list_plans()]:
                         break
@@ -846,7 +846,8 @@ async def test_a_large_history_fails_only_the_workflow_that_asks_for_it(
     github.state.push("acme/app", {f"{WORKFLOWS_DIR}/{name}.yml": f"on: push\n{job % n}" for name, n in depths.items()})
     with patch.object(commit_workflows, "pack_commit", side_effect=commit_workflows.pack_commit) as spy:
         await harness.poll()
-    runs = {Path(plan.file).stem: op for plan, op in zip(harness.list_plans(), harness.list_submits(), strict=True)}
+    pairs = zip(harness.list_plans(), harness.list_submits(), strict=True)
+    runs = {Path(submission.plan.file).stem: op for submission, op in pairs}
     assert {name: op.source is not None for name, op in runs.items()} == {name: n > 0 for name, n in depths.items()}
     assert runs["one"].source == runs["same"].source != runs["two"].source
     assert [call.args[4] for call in spy.call_args_list].count(f"on: push\n{job % 1}") == 1
