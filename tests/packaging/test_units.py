@@ -155,3 +155,16 @@ def test_user_unit_lets_setuid_programs_map_subordinate_ids() -> None:
     """In a user service, these options imply NoNewPrivileges. See systemd.exec(5)."""
     prefixes = ("NoNewPrivileges", "Restrict", "SystemCall", "Protect", "Private", "Lock", "MemoryDeny")
     assert [key for key, _ in _read_options("user/coterie.service") if key.startswith(prefixes)] == []
+
+
+def test_podman_gets_a_runtime_directory_that_apparmor_allows_for_pasta() -> None:
+    options = _read_options("containers.conf")
+    [directory] = [match[1] for _, value in options if (match := re.fullmatch(r"XDG_RUNTIME_DIR=%t/(user/\d+)", value))]
+    assert {("RuntimeDirectory", directory), ("BindPaths", f"%t/{directory}")} <= set(options)
+    assert {("InaccessiblePaths", "-/home -/root"), ("TemporaryFileSystem", "%t/user:ro")} <= set(options)
+
+
+def test_podman_does_not_see_systemd_but_the_daemon_can_notify_it() -> None:
+    options = _read_options("containers.conf")
+    assert ("TemporaryFileSystem", "%t/systemd:ro") in options
+    assert {"%t/systemd/notify", "-%t/systemd/resolve"} <= set(dict(options)["BindReadOnlyPaths"].split())
