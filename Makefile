@@ -21,7 +21,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
-.PHONY: help install descriptions demo quick test lint format generate docs types check coverage bench simulate nightly soak package package-test service-test lock clean
+.PHONY: help install descriptions demo quick test lint format generate docs types check coverage bench simulate nightly soak package package-test service-test host-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -108,6 +108,9 @@ service-test: $(DEVELOPMENT) ## Test the service in a container booted with syst
 	    { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y \
 	    build-essential libgmp-dev mmdebstrap systemd-container; } >/dev/null
 	unshare --mount --pid --fork --kill-child --mount-proc $(BIN)/python tests/service/run.py
+
+host-test: $(DEVELOPMENT) ## Follow the README and its hints on Debian 13 in QEMU (requires root)
+	$(BIN)/python tests/hosts/run.py
 
 lock: $(DEVELOPMENT) ## Regenerate the lock files for Python 3.11 to 3.14
 	$(PIP) install uv

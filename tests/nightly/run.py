@@ -94,8 +94,11 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
         return Part(f"tests on {python}", 12, lambda _: command, obstacle=obstacle)
 
     simulation = Command((sys.executable, "tests/simulation/night.py", f"--first={seed}"))
+    debian = Command((sys.executable, "tests/hosts/run.py"))
+    debian_obstacle = "" if os.geteuid() == 0 and shutil.which("apt-get") else "It needs root on Debian or Ubuntu."
     return [
         Part("long tests", 30, lambda _: Command(long_tests, fresh)),
+        Part("Debian 13", 60, lambda _: debian, obstacle=debian_obstacle),
         make_chaos_part("chaos", 12, "test_guarantees_hold_under_random_faults", CHAOS_OVERHEAD_S),
         make_chaos_part("repository chaos", 12, "test_pushes_survive_random_faults", REPOSITORY_CHAOS_OVERHEAD_S),
         make_fuzz_part("messages"),

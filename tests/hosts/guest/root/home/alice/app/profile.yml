@@ -1,0 +1,6 @@
+on: push
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    steps:
+      - run: echo "profile=$(cat /proc/self/attr/current)"

@@ -1,0 +1,12 @@
+on: push
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    services:
+      web:
+        image: busybox:1
+        ports: ["8080:80"]
+    steps:
+      - name: The service answers
+        run: exec 3<>/dev/tcp/localhost/8080 && printf 'HEAD /sh HTTP/1.0\r\n\r\n' >&3 && head -n 1 <&3
+      - run: echo "profile=$(cat /proc/self/attr/current)"
