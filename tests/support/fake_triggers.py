@@ -153,7 +153,9 @@ class FakeTriggers:
         self.comment_commands = comment_commands
         return view
 
-    async def add_pattern(self, *_: object) -> PatternView:
+    async def add_pattern(
+        self, text: str, token: str, options: object, is_automatic: bool | None, is_shared: bool, is_migration: bool
+    ) -> PatternView:
         return PATTERN
 
     def list_patterns(self) -> tuple[PatternView, ...]:
