@@ -45,7 +45,8 @@ def check_single_machines(
         # The giver of a shared repository may be a laptop, which is no substitute for a server.
         reliable = (servers if is_shared else set[PeerId]()) or set(machines)
         if len(reliable) == 1:
-            polled[machine := min(reliable)].append(repository.name)
+            suffix = " (among servers)" if set(machines) - reliable else ""
+            polled[machine := min(reliable)].append(repository.name + suffix)
             unshared[machine] += [] if is_shared else [f"{repository.server_url}/{repository.full_name}"]
     for machine in sorted(members) if len(members) > 1 else ():
         duties, fixes = list[str](), list[str]()

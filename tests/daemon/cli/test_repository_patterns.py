@@ -29,6 +29,10 @@ class ScriptedDaemon:
         views = (replace(APP, repository=name, mode="added", is_public=name == NAMES[2]) for name in NAMES)
         return {"repositories": [asdict(view) for view in views], "patterns": [asdict(PATTERN)]}
 
+    def list_values(self, kind: str) -> dict:
+        entry = {"repository": "github.com/acme/*", "matches": APP.bound_names}
+        return {"values": [{**entry, "name": "OWN"}, {**entry, "name": "EVERYONE", "is_shared": True}]}
+
     def post(self, path: str, body: dict, timeout_s: float) -> dict:
         if path.endswith("/patterns"):
             self.patterns.append(body)
@@ -139,3 +143,7 @@ def test_doctor_reports_an_identical_finding_once() -> None:
 def test_findings_that_differ_only_in_their_repository_are_grouped() -> None:
     findings = [("h/a/x", "add https://h/a/x."), ("h/a/y", "add h/a/y."), ("h/a/z", "use h/a/z or h/a/z-2")]
     assert group_findings(findings) == ["h/a/x and h/a/y: add REPOSITORY.", "h/a/z: use h/a/z or h/a/z-2"]
+
+
+def test_adding_a_pattern_names_the_secrets_that_other_pollers_lack(repository: Cli) -> None:
+    assert "empty when another machine polls: OWN;" in repository("add", "acme/*", "--shared").err

@@ -19,13 +19,13 @@ class Members(dict):
         return list(self.older)
 
 
-def check(names, voters, older=(), signers=(), admins=(), has_key=False):
+def check(names, voters, older=(), signers=(), admins=(), has_key=False, pollers=()):
     members = Members.fromkeys(names)
     members.older, members.admins, members.has_recovery_key = older, admins, lambda: has_key
     repository = Mock(id="1")
     repository.name = "acme/app"
     replica = SimpleNamespace(members=members, me="a")
-    checks = single_machines.check_single_machines(replica, {repository: ()}, {"1"}, (), (), voters, signers)
+    checks = single_machines.check_single_machines(replica, {repository: pollers}, {"1"}, (), (), voters, signers)
     return [item.value for item in checks]
 
 
@@ -53,3 +53,8 @@ def test_the_only_admin_is_named_unless_there_is_a_recovery_key():
 def test_the_only_signer_is_named():
     assert check("abc", "abc", signers="ab") == []
     assert check("abc", "abc", signers="b") == ["these depend on b alone: OpenID Connect tokens"]
+
+
+def test_a_poller_that_is_no_server_is_not_denied():
+    assert "polling of acme/app;" in check("ab", "ab", older="b", pollers="a")[1]
+    assert "polling of acme/app (among servers);" in check("ab", "ab", older="b", pollers="ab")[1]

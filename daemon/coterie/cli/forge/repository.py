@@ -1,5 +1,6 @@
 """`coterie repository`: add, watch and list repositories."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -174,6 +175,7 @@ def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_js
         print_findings(((name, text) for name, item in added.items() for text in _list_warnings(item)), "warning: ")
         public = "public, so approved pull requests from forks run on any machine, in the strict sandbox"
         print_findings((name, public) for name, item in added.items() if item["is_public"])
+        _warn_about_local_secrets(client, [name for item in added.values() for name in item["bound_names"]])
         print_message("anyone who can push to one of them can read its secrets, and those for all repositories")
         print_message(
             "anyone who can create a private repository there can read the secrets for the pattern and for all"
@@ -271,16 +273,21 @@ def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> N
         return
     print_message("anyone who can push to this repository can read these secrets:")
     if scoped:
-        print_message(f"  set for this repository: {', '.join(scoped)}")
+        print_message(f"  set for this repository or a pattern: {', '.join(scoped)}")
     if unscoped:
         print_message(f"  set for all repositories: {', '.join(unscoped)}; see: coterie secret set --help")
     if protected:
         print_message(f"  subject to environment rules: {', '.join(protected)}; see: coterie environment list")
-    local = sorted({entry["name"] for entry in secrets if not entry.get("is_shared")})
-    if local and repository.get("mode") == "added":
-        print_message(
-            f"  local, so empty when another machine polls: {', '.join(local)}; see: coterie secret share --help"
-        )
+    if repository.get("mode") == "added":
+        _warn_about_local_secrets(client, names)
+
+
+def _warn_about_local_secrets(client: Client, names: Sequence[str]) -> None:
+    from coterie.cli.cluster.secrets import filter_by_repository
+
+    secrets = filter_by_repository(client.list_values("secret")["values"], names)
+    if local := ", ".join(sorted({entry["name"] for entry in secrets if not entry.get("is_shared")})):
+        print_message(f"local, so empty when another machine polls: {local}; see: coterie secret share --help")
 
 
 @repository.command("unwatch", epilog="Example:  coterie repository unwatch /srv/git/app.git")

@@ -32,6 +32,10 @@ from coterie_protocols.workflow.secrets.secret_usage import (
 )
 from coterie_protocols.workflow.secrets.secret_validation import list_token_names
 
+_UNPLANNED_REMEDY: Final = (
+    "correct the file; if it calls a private repository's workflow, only private repositories can, and only once that "
+    "one is shared (docs/guides/shared-workflows.md)"
+)
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?\}\}", re.DOTALL)
 _UNKNOWN: Final = "\1"
 """Stands for the part of a job's name that depends on the results of other jobs."""
@@ -145,7 +149,7 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
         raise
     except UserError as error:
         reason = f"it cannot be planned: {error.message.partition(chr(10))[0]}"
-        assessment.obstacles[reason] = error.hint or f"correct the file; for details, run: coterie run {path} --dry-run"
+        assessment.obstacles[reason] = error.hint or _UNPLANNED_REMEDY
         return assessment
     submission = Submission(
         plan, plan.events[0], request.payload, {}, request.git, {**request.files, path: files[path]}

@@ -237,7 +237,8 @@ class RepositoryCommands:
         if not is_local and not repository.state and "moved" in read_modes(added.node, repository.id).values():
             raise UserError(
                 f"workflows of {repository.name} are disabled on the forge, so they would run nowhere",
-                "give them back first: coterie repository migrate --undo",
+                f"give them back first: coterie repository migrate {repository.name} --undo; "
+                "if it was just deleted on the forge, try again in a few minutes",
             )
         added.shared.refresh()
         if not is_local and repository.id in added.shared.shares:

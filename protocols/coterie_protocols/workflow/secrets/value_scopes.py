@@ -26,7 +26,7 @@ def rank_scope(scope: str) -> tuple[int, int, str]:
 def selects_repository(pattern: str, repository: "Repository | None", *, private_only: bool = False) -> bool:
     """Return whether a pattern applies to a recorded repository.
 
-    Only a poller's record counts, because a run can claim any name. Whoever adds a directory chooses its name.
+    Only a poller's record counts, because a run can claim any name. Adding a directory can give it any name.
     """
     if repository is None or repository.host_type == "directory":
         return False

@@ -309,8 +309,8 @@ class ActionSources:
         if is_denied and self.is_trusted and self.find_shared and self._is_owners(action):
             command = f"coterie repository add {self.forge_url}/{action.repository} --share-workflows"
             return error_class(
-                f"Unable to resolve action `{action}`. It is private or does not exist. To let its owner's private "
-                f"repositories use it, run: {command}"
+                f"Unable to resolve action `{action}`. It is private or does not exist. A public repository can "
+                f"never use a private one. To let its owner's private repositories use it, run: {command}"
             )
         hint = f"{_CREDENTIALS_HINT}. " if is_denied and self.is_trusted and not self.uses_credentials else ""
         if _UNTRUSTED_CERTIFICATE.search(message):
