@@ -30,7 +30,7 @@ class ScriptedDaemon:
         return {"repositories": [asdict(view) for view in views], "patterns": [asdict(PATTERN)]}
 
     def list_values(self, kind: str) -> dict:
-        entry = {"repository": "github.com/acme/*", "matches": APP.bound_names}
+        entry = {"repository": "github.com/acme/*", "matches": NAMES[:1]}
         return {"values": [{**entry, "name": "OWN"}, {**entry, "name": "EVERYONE", "is_shared": True}]}
 
     def post(self, path: str, body: dict, timeout_s: float) -> dict:
@@ -41,7 +41,7 @@ class ScriptedDaemon:
         if name in self.broken and not body.get("dry_run"):
             raise UserError("the forge refused", "check the token")
         if path.endswith("/add"):
-            return asdict(replace(APP, repository=name, warnings=("they run twice",)))
+            return asdict(replace(APP, repository=name, bound_names=(name,), warnings=("they run twice",)))
         files, is_undo = ["ci.yml", *["deploy.yml"] * (name == NAMES[1])], body["step"] == "undo"
         chosen = [file for file in body["workflows"] or files if ((name, file) in self.moved) == is_undo]
         if not body.get("dry_run"):
@@ -133,7 +133,9 @@ def test_list_shows_what_waits(repository: Cli) -> None:
 def test_doctor_reports_an_identical_finding_once() -> None:
     triggers = FakeTriggers()
     triggers.directories = {
-        name: replace(APP, repository=name, warnings=("they run twice", *["expired"] * (name == "r3")))
+        name: replace(
+            APP, repository=name, bound_names=(name,), warnings=("they run twice", *["expired"] * (name == "r3"))
+        )
         for name in (f"r{number}" for number in range(30))
     }
     checks = _check_added(TriggerServices(triggers, triggers, triggers))
