@@ -1,5 +1,8 @@
-"""Executes the commands in docs/guides/organization.md against the fake GitHub, and checks their output."""
+"""Executes the commands in docs/guides/organization.md against the fake GitHub, and for 30 repositories on Gitea."""
 
+import base64
+import json
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -7,13 +10,14 @@ import pytest
 from coterie.client.calls.client import Client
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
+from support.gitea import ADMIN, serve_gitea
 from support.manual import COMMAND, DOCS, Reader, open_reader
 from support.real_daemon import until
 
 pytestmark = pytest.mark.daemons
 
 PAGE, NEW_REPOSITORIES = "guides/organization.md", "## Add new repositories"
-WAIT_S_MAX = 300.0
+WAIT_S_MAX = 1200.0
 CI = """
 on: push
 jobs:
@@ -72,3 +76,55 @@ def test_the_guide_works_on_github(
         until(client.repositories, lambda listing: len(listing["repositories"]) == 4, WAIT_S_MAX)
         reader.follow(PAGE, start="## Remove a pattern")
         assert (len(client.repositories()["repositories"]), client.repositories()["patterns"]) == (4, [])
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+def test_thirty_repositories_move_from_gitea(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    root = tmp_path_factory.mktemp("guide")
+    with serve_gitea(has_actions=True) as gitea, open_reader(root, action_url="", github={"interval_s": 30}) as reader:
+
+        def commit(repository: str, files: dict[str, str]) -> str:
+            changes = [
+                {"operation": "create", "path": path, "content": base64.b64encode(text.encode()).decode()}
+                for path, text in files.items()
+            ]
+            return gitea.request("POST", f"/repos/{repository}/contents", {"files": changes})["commit"]["sha"]
+
+        def create(name: str) -> None:
+            options = {"owner": "acme", "name": name, "private": True, "git_content": True}
+            gitea.request("POST", f"/repos/{ADMIN}/template/generate", options)
+            gitea.request("GET", f"/repos/acme/{name}/branches")  # only now does Gitea record the generated branch
+
+        def list_disabled(name: str) -> list[str]:
+            workflows = gitea.request("GET", f"/repos/acme/{name}/actions/workflows")["workflows"]
+            return [item["id"] for item in workflows if item["state"] != "active"]
+
+        def wait_for(condition: Callable[[dict], object]) -> None:
+            until(Client(reader.get_machine("desk").home / "s").repositories, condition, WAIT_S_MAX)
+
+        gitea.request("POST", "/user/repos", {"name": "template", "template": True, "auto_init": True})
+        commit(f"{ADMIN}/template", FILES)
+        names = ["app", "api", *(f"service-{number}" for number in range(28))]
+        create("app")
+        commit("acme/app", STAYING)
+        assert list_disabled("app") == []
+        for name in names[1:]:
+            create(name)
+        prepare(reader, gitea.url, gitea.tokens[ADMIN], monkeypatch)
+        reader.follow(PAGE, end=NEW_REPOSITORIES)
+        assert [list_disabled(name) for name in names] == [["ci.yml"]] * 30
+
+        pushed = commit("acme/service-27", {"a": "1"})
+        create("shop")
+        until(lambda: set(gitea.get_statuses("acme/service-27", pushed).values()), {"success"}.__eq__, WAIT_S_MAX)
+        wait_for(lambda listing: listing["patterns"][0]["waiting"])
+        reader.follow(PAGE, start=NEW_REPOSITORIES, end="## Remove a pattern")
+        assert list_disabled("shop") == ["ci.yml"]
+        create("later")
+        wait_for(lambda listing: len(listing["repositories"]) == 32)
+        reader.follow(PAGE, start="## Remove a pattern")
+        listing = json.loads(reader.run("desk", "coterie repository list --json"))
+        assert (len(listing["repositories"]), listing["patterns"]) == (32, [])

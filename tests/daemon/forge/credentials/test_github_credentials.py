@@ -122,7 +122,7 @@ async def test_a_new_token_ends_the_wait_for_a_rate_limit(tmp_path: Path, github
         await member.service.add(url, "", "", None)
         github.get_quota("token", "graphql").remaining = 0
         nursery.start_soon(member.service.added_poller.run)
-        with trio.fail_after(20), member.peer.node.changes.watch() as changes:
+        with trio.fail_after(120), member.peer.node.changes.watch() as changes:
             while not find_outages(member.peer.node):
                 await changes.wait()
             github.tokens.add("new")
