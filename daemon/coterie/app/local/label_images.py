@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -22,6 +22,9 @@ from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.job_images import pin_images, select_image_labels
+
+if TYPE_CHECKING:
+    from coterie.features.images.documents import ImagesDocument
 
 QUERY_S_MAX: Final = 10.0
 _Variants = Mapping[str, Mapping[str, str]]
@@ -61,7 +64,8 @@ def _ask_daemon(socket: Path, copies: JobImageStore, report: Callable[[str], Non
 
     images: list[Any] = []
     try:
-        if not (images := Connection(socket).get("/v1/images", timeout_s=QUERY_S_MAX).get("images", [])):
+        document: ImagesDocument = Connection(socket).get("/v1/images", timeout_s=QUERY_S_MAX)
+        if not (images := document.get("images", [])):
             copies.remove_others(())
     except UserError as error:
         has_no_images = isinstance(error, DaemonNotRunning | RequestRejected) and os.access(socket, os.W_OK)
