@@ -14,10 +14,9 @@ from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.runs.recorded_names import refresh_recorded_names
-from coterie.client.calls.client import GIT_TIMEOUT_S, Client
-from coterie.client.calls.connection import Body, StreamEnded
+from coterie.client.calls.connection import StreamEnded
 from coterie.features.migration.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
-from coterie.features.migration.organization import OrganizationMigration
+from coterie.features.migration.organization import OrganizationMigration, send_step
 from coterie.formats.humanize import format_duration
 from coterie_protocols.errors import UserError
 
@@ -96,14 +95,14 @@ def migrate(
             print_message(_NEXT[step])
         return
     if step in ("move", "undo") and not yes:
-        preview = _send_step(client, {**request, "dry_run": True})
+        preview = send_step(client, {**request, "dry_run": True})
         if preview["chosen"] or preview["changes"]:
             _confirm(preview, step)
         request["confirmed"] = (*preview["chosen"], *preview["changes"])
     elif step == "move" and not allow_unset_secrets:
-        _require_secrets(_send_step(client, {**request, "dry_run": True}))
+        _require_secrets(send_step(client, {**request, "dry_run": True}))
     try:
-        document = _send_step(client, request)
+        document = send_step(client, request)
     except (KeyboardInterrupt, StreamEnded):
         if step in ("move", "undo"):
             print_message(f"the {step} may be unfinished or still in progress; run the same command again to finish it")
@@ -117,11 +116,6 @@ def migrate(
         print_message(f"there is nothing to {step}")
     elif document["chosen"] and step in _NEXT:
         print_message(_NEXT[step])
-
-
-def _send_step(client: Client, request: Body) -> MigrationDocument:
-    document: MigrationDocument = client.post("/v1/repositories/migrate", request, timeout_s=GIT_TIMEOUT_S)
-    return document
 
 
 def _confirm(preview: MigrationDocument, step: str) -> None:

@@ -19,6 +19,11 @@ from coterie_protocols.scheduling.repository_patterns import matches_pattern
 Documents = Mapping[str, MigrationDocument]
 
 
+def send_step(client: Client, request: Body) -> MigrationDocument:
+    document: MigrationDocument = client.post("/v1/repositories/migrate", request, timeout_s=GIT_TIMEOUT_S)
+    return document
+
+
 @dataclass(slots=True)
 class OrganizationMigration:
     """One command. `request` is that for a single repository, except that its location is the pattern."""
@@ -87,8 +92,7 @@ class OrganizationMigration:
 
     def _send(self, name: str, **changes: object) -> MigrationDocument:
         request = {**self.request, "location": self._urls[name], "workflows": self._files.get(name, ()), **changes}
-        document: MigrationDocument = self.client.post("/v1/repositories/migrate", request, timeout_s=GIT_TIMEOUT_S)
-        return document
+        return send_step(self.client, request)
 
     def _preview(self, name: str) -> MigrationDocument:
         document = self._send(name, dry_run=True)
