@@ -1,6 +1,6 @@
 """Runs config/examples/application twice at once through an ordinary user's daemon, with real servers on loopback.
 
-With an image, a second machine with Debian 13 takes part. Each has one slot, so each must test and deploy once.
+With an image, a machine with another distribution takes part. Each has one slot, so each must test and deploy once.
 """
 
 import os
@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
-from support import debian_13, ordinary_user
+from support import ordinary_user, other_debian
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.git_repository import WorkTree
 from support.image_registry import PASSWORD, USER, serve_registry
@@ -66,14 +66,14 @@ def create_repository(directory: Path) -> WorkTree:
     return work
 
 
-def join_debian_13(inviter: DaemonProcess, home: Path, ids_dir: Path) -> DaemonProcess:
+def join_other_debian(inviter: DaemonProcess, home: Path, ids_dir: Path) -> DaemonProcess:
     ids_dir.mkdir()
-    wrapper = ordinary_user.build_wrapper(ids_dir, debian_13.ensure_debian_13())
+    wrapper = ordinary_user.build_wrapper(ids_dir, other_debian.ensure_root())
     join(
         home / "other", inviter.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"], "other", (), 1
     )
     subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", home], check=True)
-    return DaemonProcess(home / "other", wrapper=wrapper, settings=inviter.settings, env={"PATH": debian_13.PATH})
+    return DaemonProcess(home / "other", wrapper=wrapper, settings=inviter.settings, env={"PATH": other_debian.PATH})
 
 
 @pytest.mark.parametrize("has_image", [False, True], ids=["machine", "image"])
@@ -102,7 +102,7 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, 
             layer = build_system(programs=("bash", "curl", "jq", "ssh", "printenv"))
             write_docker_archive(tmp_path / "image.tar", [layer])
             assert daemon.run_command("image", "set", "ubuntu-latest", tmp_path / "image.tar").code == 0
-            stack.enter_context(kill_on_exit(join_debian_13(daemon, top / "other", tmp_path / "other").start()))
+            stack.enter_context(kill_on_exit(join_other_debian(daemon, top / "other", tmp_path / "other").start()))
             wait_for_image(daemon, 2)
         for name in NAMES:
             add_repository(daemon, home / f"{name}.git")

@@ -1,6 +1,6 @@
 """Two ordinary users' machines run the same jobs in an image that only one of them could pull.
 
-The first has this machine's distribution, and the second has Debian 13.
+The first has this machine's distribution, and the second has another one.
 """
 
 import json
@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
-from support import debian_13, ordinary_user
+from support import ordinary_user, other_debian
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.image_registry import serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE
@@ -57,7 +57,7 @@ def start_machine(stack: ExitStack, home: Path, ids_dir: Path, system: Path | No
     subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", home], check=True)
     ids_dir.mkdir()
     settings = {"isolation": "bwrap", "lease_s": 30.0, "labels": [home.name], **OFFLINE_SETTINGS}
-    env = {"PATH": debian_13.PATH if system else os.environ["PATH"], "COTERIE_CONTAINER_ENGINE": "none"}
+    env = {"PATH": other_debian.PATH if system else os.environ["PATH"], "COTERIE_CONTAINER_ENGINE": "none"}
     wrapper = ordinary_user.build_wrapper(ids_dir, system)
     daemon = DaemonProcess(home / home.name, wrapper=wrapper, settings=settings, env=env)
     stack.enter_context(kill_on_exit(daemon.start()))
@@ -111,7 +111,7 @@ def test_the_same_job_on_every_machine(top: Path, tmp_path: Path, monkeypatch: p
     (storage := tmp_path / "storage.conf").write_text(
         f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/podman"\nrunroot = "{top}/run"\n'
     )
-    system, layer = debian_13.ensure_debian_13(), build_system("1", ("git",))
+    system, layer = other_debian.ensure_root(), build_system("1", ("git",))
     monkeypatch.setenv("TMPDIR", str(top))
     with ExitStack() as stack:
         init_coterie(top / "first/first", "images")
