@@ -149,6 +149,7 @@ def _build_launcher(path: str, program: str, name: str = "") -> _File:
     with open(program, "rb") as file:
         header = file.read(_HEADER_BYTES)
     if header.startswith(b"\x7fELF") and (name or b"/ld-" in header):  # static programs name no loader
-        libraries = ":".join(MACHINE_DIR + directory for directory in library_dirs)
+        # The machine's own links to its drivers may be absolute, and then lead nowhere.
+        libraries = ":".join((*(MACHINE_DIR + directory for directory in library_dirs), _DRIVER_DIR))
         command[:0] = MACHINE_DIR + loader, "--library-path", libraries, *(("--argv0", name) if name else ())
     return path, os.fsencode(f'#!/bin/sh\nunset LD_PRELOAD\nexec {shlex.join(command)} "$@"\n'), 0o755

@@ -1,6 +1,5 @@
 """Runs jobs in an image that has BusyBox, but neither Python nor bash."""
 
-import gzip
 import json
 import os
 from dataclasses import replace
@@ -11,62 +10,29 @@ import trio
 
 from coterie.actions.runner.job_helpers.setup import tool_setup
 from coterie.actions.runner.job_images.probe import probe_image
-from coterie.actions.runner.job_images.store import ImageIndex
 from coterie.actions.runner.jobs.job_trace import JobTrace
-from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.reuse.job_inputs import describe_machine
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.sandbox.isolation.strict import StrictSettings
-from coterie_protocols.effects import StartTask
+from coterie.actions.runner.runner import LocalRunner
+from coterie.actions.runner.spares import BLOB_BYTES_MIN
+from coterie.actions.source.tree import pack_for_run
+from coterie.formats.debug_protocol import Data, Exited, OpenShell, ShellOpened
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import DeniedByPolicy
-from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.planning.job_images import pin_images
 from protocols.builders import key
+from support.container_engine import IMAGE, require_container_engine
+from support.debug_harness import ON_FAILURE, DebugHarness, read_until
+from support.git_repository import WorkTree
+from support.image_harness import DIGEST, add_image, check, make_harness, make_task, pin
 from support.job_engine import NEEDS_JOB_ENGINE
-from support.job_images import ENV, build_layer, build_system, file
-from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+from support.job_images import build_layer, build_system, file
+from support.runner_harness import NO_SERVICES, get_wall_ms, make_single_job_workflow
+from support.spare_harness import SpareHarness
 
 pytestmark = pytest.mark.needs_tool("busybox")
 
-DIGEST = "sha256:" + "1" * 64
-FILES = {
-    "file": "checked out",
-    "action.yml": "runs: {using: node20, main: main.js}",
-    "main.js": "console.log(`run by ${process.version}`)",
-}
 JAVASCRIPT = "- uses: actions/checkout@v5\n- uses: ./"
 NO_MIRROR = "file:///nonexistent"
-
-
-async def make_harness(directory: Path, layers: list[bytes] | None = None, **variables: str) -> RunnerHarness:
-    (shown := directory / "shown").mkdir()
-    (shown / "file").touch()
-    settings = RunnerSettings(
-        env={**filter_environment(os.environ), **variables},
-        grace=SHORT_GRACE,
-        isolation=IsolationSettings("bwrap", shown=(shown,)),
-        strict=StrictSettings(),
-    )
-    harness = RunnerHarness(directory, settings)
-    paths = {directory / f"layer-{number}": layer for number, layer in enumerate(layers or [build_system()])}
-    for path, layer in paths.items():
-        path.write_bytes(gzip.compress(layer, 1))
-    subordinate = (await harness.jobs.find_isolation()).confinement.subordinate
-    await harness.jobs.job_images.unpack("it", DIGEST, ENV, list(paths), subordinate)
-    harness.jobs.job_images.publish(ImageIndex(ready={"id": "it"}))
-    return harness
-
-
-def make_task(harness: RunnerHarness, steps: str, images: dict[str, str] | None = None) -> StartTask:
-    task = harness.make_task(make_single_job_workflow(steps), source=harness.store_tree(FILES))
-    submission = pin_images(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), images or {"any": "id"})
-    return replace(task, plan=harness.blobs.put(encode_submission(submission)))
-
-
-async def check(harness: RunnerHarness, steps: str, images: dict[str, str] | None = None) -> None:
-    result = await harness.run(make_task(harness, steps, images), 180)
-    assert result.status == "success", "\n".join(harness.log.lines)
 
 
 async def test_a_job_sees_the_image_instead_of_the_machine(tmp_path: Path) -> None:
@@ -113,6 +79,48 @@ async def test_the_strict_sandbox_has_the_image_but_not_the_owners_files(tmp_pat
     assert any(line.endswith(", strict") for line in harness.log.lines)
     reason = (await harness.run(make_task(harness, "- run: docker info"), 180)).reason
     assert reason.endswith("no container engine of its own: jobs from forks and Dependabot get no container engine.")
+
+
+async def test_a_job_in_an_image_gets_a_warm_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = SpareHarness(tmp_path)
+    await add_image(harness, [build_system(programs=("git",))])
+    work = WorkTree.create(tmp_path / "repository")
+    work.commit({"files/0": "checked out\n", "files/large": os.urandom(BLOB_BYTES_MIN).hex()})
+    pack_for_run(work.directory, tmp_path / "source.tar", [], for_others=True)
+    run, source = harness.run, harness.blobs.put_file(tmp_path / "source.tar")
+    monkeypatch.setattr(harness, "run", lambda task, seconds: run(pin(harness, task), seconds))
+    cache = "- {uses: actions/cache/%s@v4, with: {path: deps, key: it}}"
+    await harness.run_job(
+        f"- run: mkdir deps; tool >deps/file; head -c {BLOB_BYTES_MIN} /dev/urandom >deps/large\n{cache % 'save'}"
+    )
+    steps = f"""
+- uses: actions/checkout@v5
+{cache % "restore"}
+- run: test "$(cat files/0 deps/file | xargs)" = "checked out $(tool)" && rm -r files deps
+"""
+    cold = await harness.run_job(steps, source=source)
+    await harness.preparer.prepare_all()
+    warm = await harness.run_job(steps, source=source)
+    assert [sum(line.startswith("Using a spare copy") for line in log) for log in (cold, warm)] == [0, 2], warm
+
+
+async def test_a_debug_shell_is_in_the_image(tmp_path: Path) -> None:
+    harness, debugger = await make_harness(tmp_path), DebugHarness(tmp_path, ON_FAILURE)
+    services = replace(NO_SERVICES, create_debugger=lambda *_: debugger)
+    harness.runner = LocalRunner(harness.jobs, harness.blobs, get_wall_ms, None, services)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(check, harness, "- run: test -e /usr/fixed")
+        client = await debugger.wait_for_pause()
+        async with client.open_request(OpenShell(30, 100, "xterm")) as channel:
+            await channel.expect(ShellOpened)
+            await read_until(channel, "$ ")
+            await channel.send(Data(b"sudo touch /usr/fixed; echo $(tool) $FLAVOR $USER $(tty)\r"))
+            await read_until(channel, "tool 1 image runner /dev/pts/")
+            await channel.send(Data(b"retry\r"))
+            while not isinstance(frame := await channel.receive(), Exited):
+                pass
+        assert frame == Exited(0, "retry")
+        await client.resume("retry")
 
 
 async def test_a_job_never_falls_back_to_the_machines_tools(tmp_path: Path) -> None:
@@ -177,10 +185,19 @@ def test_results_are_reused_only_with_the_same_image() -> None:
     assert (len(set(digests)), digests[1]) == (3, digests[3])
 
 
-@pytest.mark.nightly
 class TestEngine:
     pytestmark = NEEDS_JOB_ENGINE
 
+    async def test_services_are_on_localhost(self, tmp_path: Path) -> None:
+        require_container_engine()
+        harness = await make_harness(tmp_path)
+        options = "--entrypoint /bin/httpd --health-cmd 'wget -qO/dev/null localhost/true' --health-interval 1s"
+        job = f"""services: {{web: {{image: {IMAGE}, command: -f -h /bin, ports: [80], options: "{options}"}}}}"""
+        steps = "- run: tool && wget -qO/dev/null localhost:${{ job.services.web.ports[80] }}/true"
+        result = await harness.run(pin(harness, harness.make_task(make_single_job_workflow(steps, job=job))), 180)
+        assert result.status == "success", harness.log.text
+
+    @pytest.mark.nightly
     async def test_steps_build_and_run_containers(self, tmp_path: Path) -> None:
         await check(
             await make_harness(tmp_path),
