@@ -68,6 +68,7 @@ def test_configuration_ships_as_shared_data(wheel: zipfile.ZipFile) -> None:
         "share/coterie/coterie.yaml",
         "share/coterie/testnet.yaml",
         "share/coterie/examples/demo.yml",
+        "share/coterie/image/Dockerfile",
     } <= shared
 
 

@@ -4,10 +4,12 @@ import gzip
 import json
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner
 
-from coterie.features.images import sources
+from coterie.features.images import command, sources
 from coterie.features.images.archives import open_archive
 from coterie.features.images.sources import find_default_recipe, obtain_archive
 from coterie_protocols.errors import UserError
@@ -86,3 +88,19 @@ def test_only_references_and_dockerfiles_need_an_engine(tmp_path: Path, monkeypa
             obtain_archive(source, None, (), tmp_path)
     with pytest.raises(UserError, match="only to a Dockerfile"):
         obtain_archive(str(archive), None, ["A=1"], tmp_path)
+
+
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_without_a_source_the_command_builds_the_recipe(tmp_path: Path, monkeypatch, is_installed: bool) -> None:
+    recipe = Path(__file__).resolve().parents[4] / "config/image/Dockerfile"
+    if is_installed:
+        (recipe := tmp_path / "share/coterie/image/Dockerfile").parent.mkdir(parents=True)
+        recipe.touch()
+        monkeypatch.setattr(sources, "coterie", Mock(__path__=[tmp_path / "lib/python3/site-packages/coterie"]))
+        monkeypatch.setattr(sources, "sys", Mock(prefix=tmp_path))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(command, "get_client", Mock())
+    monkeypatch.setattr(sources, "_run_engine", engine := Mock(side_effect=UserError("the build failed")))
+    result = CliRunner().invoke(command.set_image, ["ubuntu-latest", "--build-arg", "BASE=debian"])
+    assert result.exception is engine.side_effect
+    assert {"build", "--build-arg=BASE=debian", f"--file={recipe}"} <= set(engine.call_args.args)
