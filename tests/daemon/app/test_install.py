@@ -241,14 +241,15 @@ def test_allocates_unused_subordinate_ids(tmp_path: Path, monkeypatch: pytest.Mo
     assert not place_module.allocate_subordinate_ids()
 
 
-def test_a_copy_of_the_archive_has_no_extended_attributes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SELinux stores its labels in them."""
+def test_a_copy_of_the_archive_has_no_selinux_labels(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only root may set a label. Other users check another extended attribute, which is copied in the same way."""
+    name, label = "user.label" if os.geteuid() else "security.selinux", b"unconfined_u:object_r:user_home_t:s0\0"
     (command := tmp_path / "archive/bin/coterie").parent.mkdir(parents=True)
     command.touch(0o700)
     for path in (command, *command.parents[:2]):
-        os.setxattr(path, "user.label", b"user_home_t")
+        os.setxattr(path, name, label)
     monkeypatch.setattr(program, "_find_bundle_dir", lambda: tmp_path / "archive")
     assert program.copy_program(tmp_path / "copy")
     copy = tmp_path / "copy/bin/coterie"
-    assert not any("user.label" in os.listxattr(path) for path in (copy, *copy.parents[:2]))
+    assert not any(name in os.listxattr(path) for path in (copy, *copy.parents[:2]))
     assert (copy.stat().st_mode & 0o777, copy.stat().st_mtime_ns) == (0o755, command.stat().st_mtime_ns)
