@@ -186,7 +186,7 @@ isolation: auto
 # readable, as are the toolchains of version managers, such as ~/.rustup and ~/.nvm. `coterie doctor` lists them.
 isolation_shows: []
 # Isolation of jobs from forks and Dependabot. To refuse such jobs, use `untrusted: false` in `policy`.
-# strict: the bwrap level, without your files, local networks or containers (apt install slirp4netns nftables). A
+# strict: the bwrap level, without your files, local networks or containers (needs slirp4netns and nftables). A
 #   machine that cannot provide this declines the jobs.
 # standard: the same as for other jobs. Use it only on a disposable machine.
 untrusted_isolation: strict
@@ -196,10 +196,10 @@ untrusted_shows: []
 # mirrors, such as [10.1.0.0/16, db.lan:5432, localhost:8080].
 untrusted_reaches: []
 # Network access for steps. A job can always opt out of network access with `runs-on: [self-hosted, offline]`.
-# true: each job has its own ports if possible (apt install slirp4netns nftables), and also reaches the TCP servers on
+# true: each job has its own ports if possible (needs slirp4netns and nftables), and also reaches the TCP servers on
 #   this machine's 127.0.0.1.
 # shared: steps share this machine's network and its ports.
-# own: each job has a private network, with outbound access through slirp4netns (apt install slirp4netns). Requires
+# own: each job has a private network, with outbound access through slirp4netns. Requires
 #   the bwrap level. The job can listen on any port and reach its own services, but cannot reach this machine's
 #   127.0.0.1.
 # false: no network access.

@@ -30,7 +30,7 @@ Allowlist = tuple[str, ...] | None
 SandboxGap = Literal["", "packages", "tun", "kernel", "containers"]
 """What a machine lacks for the strict sandbox. With `containers`, it can run only the jobs that use none."""
 _GAP_REASONS: Final[Mapping[SandboxGap, str]] = {
-    "packages": "which is not installed there: run `apt install slirp4netns nftables` and restart its daemon",
+    "packages": "which is not installed there: install slirp4netns and nftables, and restart its daemon",
     "tun": "which needs /dev/net/tun: give its daemon access (for the system service: `sudo coterie service install`)",
     "kernel": "which needs namespaces and nftables: `coterie doctor` on that machine says how to enable them",
     "containers": (

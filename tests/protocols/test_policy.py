@@ -174,7 +174,7 @@ def test_unknown_keys_are_ignored_and_invalid_ones_rejected() -> None:
         (ALLOW_ALL, {}, ""),
         (Policy(untrusted=False), {}, "`untrusted` is false"),
         (Policy(untrusted=False), {"steps": False}, "`untrusted` is false"),
-        (Policy(sandbox_gap="packages"), {}, "apt install slirp4netns nftables"),
+        (Policy(sandbox_gap="packages"), {}, "install slirp4netns and nftables"),
         (Policy(sandbox_gap="tun"), {}, "/dev/net/tun"),
         (Policy(sandbox_gap="kernel"), {}, "`untrusted_isolation: standard`"),
         (Policy(sandbox_gap="kernel"), {"steps": False}, ""),

@@ -33,3 +33,9 @@ def format_package_command(*packages: str) -> str:
     family = next((name for name in names if name in _COMMANDS), "")
     command = _COMMANDS.get(family, "install the packages")
     return " ".join((command, *(_NAMES.get(family, {}).get(package, package) for package in packages)))
+
+
+def format_package_suggestion(*packages: str, quote: str = "") -> str:
+    """Return that command for packages whose names are known only on Debian."""
+    command = format_package_command(*packages)
+    return f"{quote}{command}{quote}{'' if command.startswith(_COMMANDS['debian']) else ' (the name may differ here)'}"

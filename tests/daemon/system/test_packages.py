@@ -1,7 +1,12 @@
 """Tests the commands that hints give for installing packages."""
 
+import re
+from pathlib import Path
+
 import pytest
 
+import coterie
+import coterie_protocols
 from coterie.system.packages import format_package_command
 
 
@@ -20,3 +25,9 @@ def test_the_command_suits_the_distribution(
 ) -> None:
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: release)
     assert format_package_command("podman", "uidmap") == expected
+
+
+def test_no_other_module_assumes_apt() -> None:
+    """Hints about the commands of a step say `apt-get`."""
+    files = (path for package in (coterie, coterie_protocols) for path in Path(package.__path__[0]).rglob("*.py"))
+    assert [path.name for path in files if re.search(r"\bapt install\b", path.read_text())] == ["packages.py"]

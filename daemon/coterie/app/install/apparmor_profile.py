@@ -10,6 +10,7 @@ from typing import Final
 from coterie.app.install.unit_files import find_units_dir
 from coterie.system.apparmor import get_launcher
 from coterie.system.disk import translate_disk_errors
+from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
 
 PROFILE_FILE: Final = Path("/etc/apparmor.d/coterie")
@@ -61,7 +62,7 @@ def _find_user_id(user: str) -> int:
 
 def _find_parser() -> str:
     if (parser := shutil.which("apparmor_parser", path="/usr/sbin:/sbin:/usr/bin")) is None:
-        raise NotFound("`apparmor_parser` is not installed", "install it: sudo apt install apparmor")
+        raise NotFound("`apparmor_parser` is not installed", f"install it: {format_package_command('apparmor')}")
     return parser
 
 

@@ -17,6 +17,7 @@ from typing import Final
 import coterie
 import coterie_protocols
 from coterie.app.install.unit_files import PACKAGED_UNITS_DIR, find_units_dir
+from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
 
 INSTALL_DIR: Final = Path("/opt/coterie")
@@ -162,7 +163,7 @@ def _find_python() -> Path:
             return path
     raise UserError(
         f"the system service cannot use the Python in {sys.base_prefix} because it is in a home directory",
-        f"install {version} system-wide (apt install {version}), or add --user to install a user service",
+        f"install {version} system-wide ({format_package_command(version)}), or add --user for a user service",
     )
 
 

@@ -21,6 +21,7 @@ from coterie.features.prediction.dockerfile_limits import find_dockerfile_limits
 from coterie.features.prediction.invalid_images import inspect_image
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles
+from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 
 BUILD_CHARS_MAX: Final = 8192
@@ -31,7 +32,7 @@ _COMMANDS: Final = (("pause",), ("top",), ("update",), ("compose", "pause"), ("c
 """The other commands of Swarm are left out, because workflows use them to deploy to another daemon."""
 _RESERVED_NETWORKS: Final = ("container", "ns", "podman", "private", "slirp4netns")
 _UNMATCHED_FILTER: Final = re.compile(r"(?:--filter=)?(?:name=\^/(?!\?).*|ancestor=[^/]*)")
-_INSTALL_EMULATORS: Final = "apt install qemu-user-static"
+_INSTALL_EMULATORS: Final = format_package_command("qemu-user-static")
 _PLATFORM: Final = re.compile(r" --platform[ =](\S+)")
 _NEWER_FLAGS: Final = (
     ("RUN --network", rb"RUN --network=", podman_limits.NO_RUN_NETWORK),
@@ -43,7 +44,7 @@ _NEWER_FLAGS: Final = (
 )
 _BUILDKIT_KEYS: Final = ("secrets", "ssh", "additional_contexts", "dockerfile_inline", "privileged")
 _BUILDKIT_FLAG: Final = re.compile(rb"RUN --|(?:COPY|ADD) --(?!from=|chown=)")
-_NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", "apt install catatonit")
+_NO_INIT: Final = Obstacle("tool", "containers cannot have an init process", format_package_command("catatonit"))
 _IMAGE_USER: Final = re.compile(rb"\d{4,10}\b")
 _USER: Final = re.compile(r" (?:-u ?|--user[ =])(?:\$\{?(\w+)|([\d:]+))")
 _DEVICE: Final = re.compile(r" --device[ =]/dev/([\w/.-]+)(?![^\s:])")

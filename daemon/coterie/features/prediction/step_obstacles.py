@@ -19,6 +19,7 @@ from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_published_ports
+from coterie.system.packages import format_package_command, format_package_suggestion
 
 _SETUP_ACTIONS: Final = {
     **dict.fromkeys(("python", "python3", "pip", "pip3"), ("python", "uv", "conda", "mamba", "venv")),
@@ -145,10 +146,10 @@ class StepInspector:
             fix = f"install it from {DOWNLOAD_PAGES[name]}"
         elif name in _WINDOWS_SHELLS:
             fix = "use bash or pwsh, or add `if: runner.os == 'Windows'` to the step"
+        elif is_known:
+            fix = format_package_suggestion(PACKAGES.get(name, name))
         else:
-            fix = (
-                f"apt install {PACKAGES.get(name, name)}" if is_known else "install it, or set it up in an earlier step"
-            )
+            fix = "install it, or set it up in an earlier step"
         yield Obstacle("tool", f"{name} is not installed on this machine", fix, self._may_have_any_program)
 
     def _inspect_engine_client(self, call: ProgramCall) -> Iterator[Obstacle]:
@@ -203,9 +204,8 @@ class StepInspector:
             package, stem = machine.find_service_package(name), re.split(r"\W", name)[0]
             # A package's name and its service's usually start with the same word.
             if package and self._installed.isdisjoint((package, stem, stem.removesuffix("d"))):
-                yield Obstacle(
-                    "service", f"the service {name} is not installed on this machine", f"apt install {package}"
-                )
+                fix = format_package_suggestion(package)
+                yield Obstacle("service", f"the service {name} is not installed on this machine", fix)
             if machine.is_sandboxed and machine.root_remedy:
                 yield Obstacle("sandbox", "steps cannot start services", machine.root_remedy)
 
@@ -224,7 +224,7 @@ class StepInspector:
             problem = f"sudo {call.program} cannot change the machine from the sandbox"
             yield Obstacle("sandbox", problem, fix, is_conditional=call.program == "swapoff")  # there may be no swap
         elif call.user != "root" and "$" not in call.user and not machine.can_switch_users:
-            fix = "give Coterie's user subordinate IDs (`apt install uidmap`; see subuid(5))"
+            fix = f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5))"
             yield Obstacle("sandbox", f"sudo cannot switch to the user {call.user}", fix)
         elif any(map(_SYSTEM_PATH.search, call.arguments)) and machine.root_remedy:
             yield Obstacle("sandbox", "sudo cannot change system files", machine.root_remedy, is_conditional=True)
@@ -249,8 +249,8 @@ class StepInspector:
         if command == "install" and not self._machine.uses_own_sudo and (remedy := self._machine.root_remedy):
             missing = find_missing_packages([name for name in packages if "$" not in name], self._machine.packages)
             if missing:
-                names = " ".join(missing)
-                yield Obstacle("sandbox", f"steps cannot install {names}", f"apt install {names}, or {remedy}")
+                fix = f"{format_package_suggestion(*missing)}, or {remedy}"
+                yield Obstacle("sandbox", f"steps cannot install {' '.join(missing)}", fix)
 
 
 def _list_started_services(call: ProgramCall) -> list[str]:

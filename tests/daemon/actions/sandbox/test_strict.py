@@ -427,7 +427,7 @@ async def test_a_machine_without_the_firewall_declines_only_untrusted_jobs(
 ) -> None:
     monkeypatch.setattr("coterie.actions.sandbox.isolation.strict.FIREWALL_PROGRAM", "no-such-program")
     harness = make_harness(tmp_path)
-    with pytest.raises(DeniedByPolicy, match=r"apt install slirp4netns nftables.*`untrusted_isolation: standard`"):
+    with pytest.raises(DeniedByPolicy, match=r"install slirp4netns and nftables.*`untrusted_isolation: standard`"):
         await run_fork(harness, "- run: echo ran")
     assert "ran" not in harness.log.lines
     assert (await harness.run_steps("- run: 'true'")).status == "success"

@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import suppress
+from glob import glob
 from typing import NoReturn
 
 COMMANDS = ("sudo", "apt-get", "apt")
@@ -51,7 +52,7 @@ REMEDY_VARIABLE = "COTERIE_OVERLAY_REMEDY"
 """The variable in which the runner explains how to get an overlay mount, if the level is already `bwrap`."""
 _OVERLAY_REMEDY = os.environ.get(REMEDY_VARIABLE) or "use the isolation level `bwrap` (see `coterie doctor`)"
 OVERLAY_HINT = f"run the job in a `container`, or {_OVERLAY_REMEDY}"
-SUBUID_HINT = "run the job in a `container`, or give its user subordinate IDs (`apt install uidmap`; see subuid(5))"
+SUBUID_HINT = "run the job in a `container`, or give its user subordinate IDs (install newuidmap; see subuid(5))"
 _DPKG_FORMAT = "${Package}\t${db:Status-Status}\t${Provides}\n"
 
 
@@ -203,7 +204,7 @@ def _switch_user(user: str) -> None:
 
 
 def _run_apt(name: str, arguments: list[str]) -> int:
-    if not may_change_machine():
+    if not (may_change_machine() and os.path.exists(f"{_BIN_DIR}/{name}")):
         return _emulate_apt(name, arguments)
     os.environ.setdefault("DEBIAN_FRONTEND", "noninteractive")
     command = [f"{_BIN_DIR}/{name}", *_APT_DEFAULT_OPTIONS, *arguments]
@@ -235,6 +236,9 @@ def _emulate_apt(name: str, arguments: list[str]) -> int:
     missing = find_missing_packages(operands[1:], list_installed_packages())
     if missing:
         packages = " ".join(missing)
+        if not shutil.which("dpkg-query"):
+            hint = "install the equivalent with its package manager, or use a Debian-based image (`coterie image set`)"
+            return report_error(name, f"{packages} not found, and this system has no apt; {hint}", 100)
         reason = f"{packages} not installed, and jobs cannot install packages on this machine"
         return report_error(name, f"{reason}; run `sudo apt-get install {packages}` yourself, {OVERLAY_HINT}", 100)
     print(f"{name} install: already installed: {' '.join(operands[1:])}")
@@ -314,11 +318,14 @@ def find_missing_packages(requested: list[str], installed: set[str]) -> list[str
 
 
 def list_installed_packages() -> set[str]:
-    """Return the names of the installed packages and of the virtual packages that they provide."""
+    """Return the names of the installed packages and of the virtual packages that they provide.
+
+    Without dpkg, return the names of the programs on the PATH, because most are named after their packages.
+    """
     try:
         listing = subprocess.run(("dpkg-query", "-W", "-f", _DPKG_FORMAT), capture_output=True, text=True, check=False)
     except FileNotFoundError:
-        return set()
+        return {os.path.basename(file) for path in os.get_exec_path() for file in glob(f"{path}/*")}
     names: set[str] = set()
     for line in listing.stdout.splitlines():
         package, status, provides = line.split("\t")

@@ -7,6 +7,8 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
+from coterie.system.packages import format_package_suggestion
+
 PYTHON_SHIMS_DIR: Final = "pythons/shims"
 """The directory in the tool cache that setup-uv fills. It comes late in PATH, because uv uses the first Python."""
 ON_DEMAND: Final = ("pipx", "yarn")
@@ -96,7 +98,8 @@ def explain_missing_programs(output: str) -> Iterator[str]:
         return
     for name in map("".join, _NOT_FOUND.findall(output)):
         if name in PACKAGES:
-            yield f"GitHub's runners have {name} preinstalled; on this machine, run `apt install {PACKAGES[name]}`."
+            command = format_package_suggestion(PACKAGES[name], quote="`")
+            yield f"GitHub's runners have {name} preinstalled; on this machine, run {command}."
         elif name in DOWNLOAD_PAGES:
             yield f"GitHub's runners have {name} preinstalled; to install it here, see {DOWNLOAD_PAGES[name]}."
 

@@ -100,6 +100,19 @@ def test_unprivileged_install_succeeds_only_for_installed_packages(tmp_path: Pat
     assert "run `sudo apt-get install gone new` yourself, run the job in a `container`, or " in line
 
 
+@pytest.mark.parametrize("is_writable", [False, True])
+def test_without_apt_a_program_stands_for_its_package(tmp_path: Path, monkeypatch, capsys, is_writable: bool) -> None:
+    (tmp_path / "git").touch()
+    monkeypatch.setenv("PATH", f"{tmp_path}:/nonexistent")
+    monkeypatch.setattr(as_root, "_BIN_DIR", str(tmp_path))
+    monkeypatch.setattr(as_root, "may_change_machine", lambda: is_writable)
+    commands = ("update", "install -y git", "install git jq")
+    assert [as_root._run_apt("apt-get", command.split()) for command in commands] == [0, 0, 100]
+    [line] = capsys.readouterr().err.splitlines()
+    assert line.startswith("::error::apt-get: jq not found, and this system has no apt")
+    assert "coterie image set" in line
+
+
 def test_unprivileged_sudo_runs_the_command_and_explains_failures(tmp_path: Path) -> None:
     assert run_unprivileged(tmp_path, "sudo", "-E", "A=of sudo", "sh", "-c", 'echo "$A"').stdout == "of sudo\n"
     failed = run_unprivileged(tmp_path, "sudo", "sh", "-c", "exit 3")
