@@ -36,7 +36,7 @@ NO_MIRROR = "file:///nonexistent"
 
 
 async def test_a_job_sees_the_image_instead_of_the_machine(tmp_path: Path) -> None:
-    harness = await make_harness(tmp_path)
+    harness = await make_harness(tmp_path, PIP_INDEX_URL=NO_MIRROR)
     await check(
         harness,
         f"""
@@ -46,6 +46,7 @@ async def test_a_job_sees_the_image_instead_of_the_machine(tmp_path: Path) -> No
     test "$(tool) $FLAVOR $USER $HOME $(cat file)" = "tool 1 image runner /home/runner checked out"
     test "$(id -u runner)" = "$(id -u)" -a -e {tmp_path}/shown/file
     test ! -e /usr/bin/env -a ! -e /etc/os-release -a ! -e {tmp_path}/job-images
+    test -s /etc/ssl/certs/ca-certificates.crt -a "$PIP_INDEX_URL" = {NO_MIRROR}
     sudo mkdir /usr/changed /changed
     "$COTERIE_PYTHON" -c 'import ssl, trio'
 - uses: actions/upload-artifact@v4
