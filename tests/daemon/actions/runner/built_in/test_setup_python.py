@@ -11,7 +11,9 @@ import pytest
 from coterie.actions.runner.job_helpers.setup.version_files import parse_python_versions
 from coterie.actions.runner.job_helpers.setup.versions import Version, filter_versions, is_in_range, parse_version
 from coterie.actions.runner.job_helpers.tools.python import Python
-from support.runner_harness import RunnerHarness, make_single_job_workflow
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 
 @pytest.mark.parametrize(
@@ -221,4 +223,15 @@ async def test_user_site_is_visible_and_system_site_is_not(tmp_path: Path) -> No
     END
 """
     result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
+    assert result.status == "success", harness.log.text
+
+
+async def test_a_directory_that_landlock_denies_is_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "home/.local/bin").mkdir(parents=True)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    isolation = IsolationSettings("landlock")
+    settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
+    harness = RunnerHarness(tmp_path, settings)
+    steps = "- {uses: actions/setup-python@v5, with: {python-version: 3.x}}"
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)), 180)
     assert result.status == "success", harness.log.text

@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from functools import cached_property
+from glob import glob
 from pathlib import Path
 from typing import Final
 
@@ -55,9 +56,10 @@ class Python(Tool):
 
     def list_programs(self, directory: str) -> Iterator[str]:
         """Yield the interpreters. Shims are skipped, because their target depends on the working directory."""
-        if os.path.basename(directory) != "shims" and os.access(directory, os.R_OK) and os.path.isdir(directory):
+        if os.path.basename(directory) != "shims":
             pattern = re.compile(r"pypy3(?:\.\d+)?" if self._variant == "pypy" else r"python3\.\d+t?")
-            names = sorted(filter(pattern.fullmatch, os.listdir(directory)))
+            # `glob` skips a directory that it cannot read. `os.access` could not tell, because it ignores Landlock.
+            names = sorted(filter(pattern.fullmatch, glob("*", root_dir=directory)))
             yield from (os.path.realpath(os.path.join(directory, name)) for name in names)
 
     def query_version(self, program: str) -> Version | None:
