@@ -1,5 +1,7 @@
 """Benchmark of polling an organization's idle repositories on a real Gitea, at the default interval.
 
+A pattern matches them, so the figures include its scans.
+
 The floor is the cost of polling each repository, which the daemon does if its token cannot read the owner's lists. A
 busy machine cannot keep that up, so it is measured per round and scaled to the interval. The slow full comparison
 begins later than the benchmark ends. It costs one such round in each of its intervals, which is added to the figures.
@@ -100,14 +102,21 @@ def measure(effort: Effort) -> Iterator[Figure]:
             for name in names:
                 location = {"location": f"{gitea.url}/{ORGANIZATION}/{name}"}
                 daemon.client.post("/v1/repositories/add", location, timeout_s=GIT_TIMEOUT_S)
-            probe = Probe(gitea, daemon)
-            probe.wait_until_idle()
-            duration_s = LISTINGS[effort] * (REPOSITORIES * LISTING_S_PER_REPOSITORY + INTERVAL_S)
-            idle, delay_s = probe.sample(duration_s), probe.measure_push(names[0])
-        with kill_on_exit(daemon := start_daemon(directory, gitea.create_token(ADMIN, "write:repository"))):
-            probe = Probe(gitea, daemon)
-            probe.measure_round()  # the first one also registers the workflows
-            each = probe.measure_round()
+        yield from measure_added(gitea, directory, effort)
+
+
+def measure_added(gitea: GiteaServer, directory: Path, effort: Effort) -> Iterator[Figure]:
+    with kill_on_exit(daemon := start_daemon(directory, gitea.tokens[ADMIN])):
+        pattern = {"location": f"{gitea.url}/{ORGANIZATION}/*"}
+        daemon.client.post("/v1/repositories/patterns", pattern, timeout_s=GIT_TIMEOUT_S)
+        probe = Probe(gitea, daemon)
+        probe.wait_until_idle()
+        duration_s = LISTINGS[effort] * (REPOSITORIES * LISTING_S_PER_REPOSITORY + INTERVAL_S)
+        idle, delay_s = probe.sample(duration_s), probe.measure_push("r0")
+    with kill_on_exit(daemon := start_daemon(directory, gitea.create_token(ADMIN, "write:repository"))):
+        probe = Probe(gitea, daemon)
+        probe.measure_round()  # the first one also registers the workflows
+        each = probe.measure_round()
     rows = (("the poller", "% of CPU", 100, GOAL_PERCENT), ("Gitea", "% of CPU", 100, GOAL_PERCENT))
     for index, (what, unit, scale, goal) in enumerate((*rows, ("requests", "per poll", INTERVAL_S, None))):
         yield Figure(

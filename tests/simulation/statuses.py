@@ -18,7 +18,7 @@ from coterie.forge.client.api import REQUEST_S_MAX, GitHubApi
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.duties import RepositoryDuty
-from coterie.forge.reporting.reporter import CommitReporter
+from coterie.forge.reporting.reporter import CommitReporter, announce_presence
 from coterie.forge.reporting.senders import CommitStatusSender
 from coterie.forge.sync.added_poller import POLLERS, READY
 from coterie.node.peer.peer import Peer
@@ -160,7 +160,9 @@ class ReportingSwarm:
 
         duty, tasks = RepositoryDuty(peer.node, REPOSITORY.id), ClusterSingletonTasks(peer, machine.files)
         self.reporters[machine.name] = CommitReporter(peer.node, _Views(peer), duty, tasks, get_sender)
-        await self.reporters[machine.name].run()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(announce_presence, peer.node)
+            await self.reporters[machine.name].run()
 
     @property
     def founder(self) -> Machine:
@@ -187,11 +189,11 @@ class ReportingSwarm:
             self.swarm.submit(name, replace(independent_submit(self.swarm.blob(name), 2), facts=facts, trigger_key=key))
         return sha
 
-    def rerun(self, sha: str) -> None:
+    def rerun(self, sha: str, machine: str = "founder") -> None:
         run = self._find_latest(sha)
         assert run.submission is not None
         rerun = Rerun(run.id, get_next_attempt(run, self.founder.replica.state))
-        self.swarm.submit("founder", replace(run.submission.op, trigger_key=None, rerun=rerun))
+        self.swarm.submit(machine, replace(run.submission.op, trigger_key=None, rerun=rerun))
 
     def isolate(self, name: str, for_s: float) -> None:
         """Cut a machine off from the other members, but not from the forge."""

@@ -10,7 +10,7 @@ from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.duties import RepositoryDuty
 from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, RETRY_S_MAX, Reconciler
-from coterie.forge.reporting.reporter import RECENT_MS, TICK_S, CommitReporter
+from coterie.forge.reporting.reporter import IDLE_INTERVAL_S, RECENT_MS, TICK_S, CommitReporter
 from coterie.forge.sync.added_poller import POLLERS, READY
 from coterie.node.peer.peer import Peer
 from coterie_protocols.scheduling.repositories import build_topic
@@ -131,6 +131,53 @@ def test_one_member_reports_and_an_idle_repository_costs_nothing() -> None:
         world.forge.requests.clear()
         await world.check_convergence()
         assert world.forge.requests == []
+
+    world.swarm.run(scene)
+
+
+def test_idle_reporters_sleep_until_a_member_goes_offline(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, ticks, tick = ReportingSwarm(0), [], CommitReporter._tick
+    monkeypatch.setattr(CommitReporter, "_tick", lambda *arguments: ticks.append(tick(*arguments)))
+
+    async def scene(swarm: Swarm) -> None:
+        await world.add_repository()
+        world.push()
+        await world.check_convergence()
+        ticks.clear()
+        await trio.sleep(IDLE_INTERVAL_S)
+        assert len(ticks) <= len(WITH_ACCESS)
+        world.isolate(name := world.find_reporter(), IDLE_INTERVAL_S)
+        others = [reporter for other, reporter in world.reporters.items() if other != name]
+        while any(item.node.members.is_online(swarm.machines[name].peer_id) for item in others):  # noqa: ASYNC110
+            await trio.sleep(0.5)
+        await trio.sleep(2 * TICK_S)
+        assert any(reporter.is_active for reporter in others)
+
+    world.swarm.run(scene)
+
+
+def test_a_settled_commit_is_repaired_after_a_write_that_the_clock_has_no_trace_of() -> None:
+    """This is why several reporters cannot skip settled commits: to the clock, this is an ordinary restart."""
+    world = ReportingSwarm(0)
+
+    async def scene(swarm: Swarm) -> None:
+        await world.add_repository()
+        sha = world.push()
+        await world.check_convergence()
+        machine = swarm.machines[world.find_reporter()]
+        world.isolate(machine.name, 20)
+        await trio.sleep(1)
+        backup = list(machine.store.replay())
+        world.rerun(sha, machine.name)
+        await trio.sleep(5)
+        assert set(world.forge.get_states(sha).values()) == {"pending"}
+        machine.kill()
+        machine.restore(backup)
+        swarm.checkers.forget(machine.name)
+        await trio.sleep(20)
+        machine.allow_start()
+        await world.check_convergence()
+        assert all(len(other.replica.runs.workflow_runs) == 1 for other in swarm.machines.values())
 
     world.swarm.run(scene)
 

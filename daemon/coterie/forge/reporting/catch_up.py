@@ -19,6 +19,8 @@ class CatchUpTracker:
     """Whether it has had all the events of a quorum since it last started, paused or lost that quorum."""
     has_waited: bool = False
     """Whether the members that it can reach, if any, have had time to send their events."""
+    is_steady: bool = False
+    """Whether the above stay the same until this member pauses, or gains or loses a quorum."""
     _awake_since: float = inf
     _quorum_since: float = inf
 
@@ -32,6 +34,7 @@ class CatchUpTracker:
         waited_since = now.monotonic - (SYNC_GRACE_PERIOD_S if len(replica.members) > 1 else 0.0)
         self.has_waited = self._awake_since <= waited_since
         self.is_caught_up = self._quorum_since <= waited_since and (self.is_caught_up or _has_events_of_quorum(replica))
+        self.is_steady = self.is_caught_up or (self.has_waited and self._quorum_since == inf)
 
 
 def _has_events_of_quorum(replica: ReplicaQueries) -> bool:

@@ -61,6 +61,11 @@ class TrackedCommit:
     rejected_until: float = -inf
     problem: str = ""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether it cannot become due until something changes."""
+        return self.confirmed is not None and self.read_at == inf and not (self.is_stale or self.is_deferred)
+
 
 @dataclass(slots=True)
 class Reconciler:
@@ -196,12 +201,7 @@ class Reconciler:
     @property
     def settled_digests(self) -> set[str]:
         """The digests of the commits whose final statuses the forge shows, and that no late write can reach."""
-        return {
-            tracked.digest
-            for tracked in self.commits.values()
-            if tracked.digest and tracked.confirmed is not None and tracked.read_at == inf
-            if not (tracked.is_stale or tracked.is_deferred or tracked.is_contested)
-        }
+        return {item.digest for item in self.commits.values() if item.digest and item.is_idle and not item.is_contested}
 
     @property
     def is_settled(self) -> bool:

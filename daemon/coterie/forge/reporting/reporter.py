@@ -5,7 +5,7 @@ reporter therefore reads the statuses back whenever another member may have writ
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Final
@@ -24,16 +24,9 @@ from coterie.forge.reporting.commit_runs import Commit, find_commit
 from coterie.forge.reporting.duties import FAILING, REPORTED_UNTIL, Duty, Election
 from coterie.forge.reporting.reconciler import Reconciler, TrackedCommit
 from coterie.forge.reporting.reports import JobReport, strip_cause
-from coterie.forge.reporting.senders import (
-    OVER_BUDGET,
-    RULES_CACHED_MAX,
-    CommitReport,
-    ReportSender,
-    RulesCache,
-    ShownStatus,
-    WriteHeld,
-)
+from coterie.forge.reporting.senders import OVER_BUDGET, CommitReport, ReportSender, RulesCache, ShownStatus, WriteHeld
 from coterie.forge.reporting.wanted import WantedStatuses, compute_wanted, get_ended_ms
+from coterie.forge.sync.added_poller import describe_presence
 from coterie.node.interface import Node
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie.system.error_boundaries import InternalError, contain_errors
@@ -42,7 +35,9 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.runs.run import Run
 
 TICK_S: Final = 2.0
-"""The interval at which the reporter looks at the clock and the election. It coalesces bursts of changes."""
+"""The interval at which a busy reporter looks at the clock and the election. It coalesces bursts of changes."""
+IDLE_INTERVAL_S: Final = 60.0
+"""The same for an idle reporter, if nothing changes."""
 RESULT_DELAY_S: Final = 0.1
 """The shortest interval, which applies at the end of a run, because someone may be waiting for that."""
 STALL_S: Final = 10.0
@@ -54,10 +49,20 @@ RECENT_MS: Final = 24 * 3600 * 1000
 EXPIRY_INTERVAL_MS: Final = 3600 * 1000
 INVALID_REQUEST: Final = (400, 422)
 
+GetSender = Callable[[Commit], Awaitable[ReportSender | None]]
 CommentUpdater = Callable[[GitHubApi, Run], Awaitable[None]]
 """Updates the comment on the pull request that a run belongs to, if any. May raise UserError."""
 
 log = structlog.get_logger(__name__)
+
+
+async def announce_presence(node: Node) -> None:
+    """Wake the idle reporters when an election may have changed without an event, until cancelled."""
+    announced = describe_presence(node)
+    while True:
+        await trio.sleep(TICK_S)
+        if announced != (announced := describe_presence(node)):
+            node.changes.notify(None)
 
 
 @dataclass(slots=True)
@@ -79,13 +84,16 @@ class Attempt:
 
 @dataclass(slots=True)
 class CommitReporter:
-    """This member's reporter for one duty. `get_sender` returns None if this member has no credentials for it."""
+    """This member's reporter for one duty. `get_sender` returns None if this member has no credentials for it.
+
+    While it `is_idle`, it waits for the node's changes, so `announce_presence` must be running.
+    """
 
     node: Node
     views: RunViews
     duty: Duty
     singleton_tasks: SingletonTasks
-    get_sender: Callable[[Commit], Awaitable[ReportSender | None]]
+    get_sender: GetSender
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
     quotes_output: Callable[[str], bool] = lambda _: False
@@ -93,7 +101,8 @@ class CommitReporter:
     restored: frozenset[str] = frozenset()
     """The `settled_digests` before the daemon's start. They count only while no other member can have reported."""
     is_active: bool = False
-    _rules: RulesCache = field(default_factory=lambda: RulesCache(RULES_CACHED_MAX))
+    is_idle: bool = False
+    _rules: RulesCache = field(default_factory=RulesCache)
     _reconciler: Reconciler = field(default_factory=Reconciler)
     _catch_up: CatchUpTracker = field(default_factory=CatchUpTracker)
     _election: Election = field(default_factory=Election)
@@ -130,6 +139,9 @@ class CommitReporter:
                 changed: Iterable[RunId | None] = ()
                 while True:
                     self._tick(changed)
+                    commits = self._reconciler.commits.values() if self.is_active else ()
+                    is_busy = self._attempt or self._is_failing or not all(tracked.is_idle for tracked in commits)
+                    self.is_idle = self._catch_up.is_steady and not (is_busy or self._election.needs_task)
                     self._ticks.notify()
                     await self._publish()
                     changed = await self._wait_for_tick(changes)
@@ -146,6 +158,9 @@ class CommitReporter:
                 changed += (batch := changes.take(len(changes.pending)))
                 if any(map(self.node.runs.has_ended, filter(self._find_commit, self._get_runs(batch)))):
                     break
+        if self.is_idle and not changed:
+            with trio.move_on_after(IDLE_INTERVAL_S):
+                changed.append(await anext(changes))
         return dict.fromkeys((*changed, *changes.take(len(changes.pending))))
 
     # -- whose turn it is -------------------------------------------------------------------------------------------
@@ -220,7 +235,8 @@ class CommitReporter:
                 notes[REPORTED_UNTIL] = str(until_ms)
         try:
             await self.duty.write_notes(notes)
-        except UserError as error:  # the next tick tries again
+        except UserError as error:
+            self.is_idle = False  # the next tick tries again
             log.warning("cannot publish the reporter's state", duty=self.duty.name, reason=error.message)
 
     # -- which commits count ----------------------------------------------------------------------------------------
@@ -344,10 +360,8 @@ class CommitReporter:
         provenance = next(filter(None, map(repositories.get_provenance, wanted.runs)), None)
         record = repositories.get(provenance.repository_id) if provenance else None
         quotes = self.quotes_output(record.visibility if record else "")
-        report = CommitReport(
-            attempt.commit, wanted.reports, fetch_steps, self.get_run_url, wanted.has_duplicate, may_write, quotes
-        )
-        return replace(report, rules=self._rules, on_written=partial(self._give_way, attempt))
+        options = wanted.has_duplicate, may_write, quotes, self._rules, partial(self._give_way, attempt)
+        return CommitReport(attempt.commit, wanted.reports, fetch_steps, self.get_run_url, *options)
 
     def _give_way(self, attempt: Attempt) -> None:
         """End a long attempt if another commit has changed, which may have a required result. The rest follows."""

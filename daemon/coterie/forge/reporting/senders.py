@@ -30,7 +30,6 @@ from coterie.forge.reporting.reports import (
 )
 from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annotations, format_summary, truncate_to_bytes
 from coterie.formats.lines import strip_control_characters
-from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.results import QUORUM_WAIT
 from coterie_protocols.scheduling.tasks.step_records import Annotation
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
@@ -42,15 +41,14 @@ BRANCHES_MAX: Final = 20
 """With more protected branches, reading their rules would take too many requests, so any name may be required."""
 RULES_AGE_S_MAX: Final = 120.0
 """How long the branch rules of a repository decide the priority of its statuses before they are read again."""
-RULES_CACHED_MAX: Final = 256
 OVER_BUDGET: Final = "the repository has used its share of the hourly limit on writes"
 COMMENT_MARKER: Final = "<!-- coterie: {} -->"
 """The prefix of a workflow's summary comment, used to find the comment again."""
 _LEVELS: Final = {"error": "failure", "warning": "warning", "notice": "notice"}
 _CONCLUSIONS: Final = {"success": "success", "skipped": "skipped", "failure": "failure", "cancelled": "cancelled"}
 
-RulesCache = BoundedCache[str, tuple[float, Sequence[RequiredCheck] | None]]
-"""The time at which each repository's rules were read, and the result."""
+RulesCache = dict[str, tuple[float, Sequence[RequiredCheck] | None]]
+"""The time at which each repository's rules were read, and the result. There is one for each reporter."""
 
 log = structlog.get_logger(__name__)
 
@@ -85,7 +83,7 @@ class CommitReport:
     has_duplicate: bool = False
     may_write: Callable[[JobReport, ShownStatus | None], bool] = lambda _report, _shown: True
     quotes_output: bool = False
-    rules: RulesCache = field(default_factory=lambda: RulesCache(RULES_CACHED_MAX))
+    rules: RulesCache = field(default_factory=RulesCache)
     on_written: Callable[[], None] = lambda: None
 
     async def list_updates(self, api: GitHubApi, current: Mapping[str, str]) -> list[JobReport]:
@@ -120,7 +118,7 @@ class CommitReport:
             except ApiError as error:
                 log.info("cannot read the branch rules", repository=repository, reason=error.message)
                 rules = None
-            self.rules.put(repository, (trio.current_time(), rules))
+            self.rules[repository] = trio.current_time(), rules
         return rules
 
     def _require_budget(self, api: GitHubApi, priority: Priority) -> None:

@@ -19,7 +19,13 @@ from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.duties import Duty, OwnerDuty, RepositoryDuty
 from coterie.forge.reporting.problems import publish_report_problems
-from coterie.forge.reporting.reporter import CommentUpdater, CommitReporter
+from coterie.forge.reporting.reporter import (
+    IDLE_INTERVAL_S,
+    CommentUpdater,
+    CommitReporter,
+    GetSender,
+    announce_presence,
+)
 from coterie.forge.reporting.senders import ReportSender
 from coterie.forge.reporting.settled import SettledFile
 from coterie.forge.repositories.access import RepositoryAccess
@@ -31,7 +37,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository
 
 REPOSITORY_CHECK_S: Final = 2.0
-"""The interval at which the service looks for added and removed repositories."""
+"""The shortest interval at which the service looks for added and removed repositories."""
 
 log = structlog.get_logger(__name__)
 
@@ -62,8 +68,8 @@ class CommitReportingService:
     quotes_output: Callable[[str], bool] = lambda _: False
     budgets: WriteBudgets = field(default_factory=WriteBudgets)
     settled_file: SettledFile | None = None
-    _restored: frozenset[str] = frozenset()
-    _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
+    _reporters: dict[str, CommitReporter] = field(default_factory=dict[str, CommitReporter])
+    """By owner or by repository ID."""
     _accounts: ReportingAccounts | None = None
 
     def set_app(self, app: AppKey | None) -> None:
@@ -89,26 +95,41 @@ class CommitReportingService:
         owners = {
             str(owner).lower(): owner for owner in (parse_owner(name, os.environ) for name in self.settings.owners)
         }
-        scopes: dict[str, trio.CancelScope] = {}
-        self._restored = self.settled_file.load() if self.settled_file else frozenset()
-        async with trio.open_nursery() as nursery:
-            for owner in owners.values():
-                get_sender = partial(accounts.get_sender, owner)
-                nursery.start_soon(self._run_reporter, OwnerDuty(self.node, owner), get_sender, trio.CancelScope())
-            while True:
-                added = self._list_added()
-                for id_ in scopes.keys() - added:
-                    scopes.pop(id_).cancel()
-                for id_ in added - scopes.keys():
-                    scopes[id_], get_added_sender = trio.CancelScope(), partial(self._get_added_sender, accounts)
-                    nursery.start_soon(
-                        self._run_reporter, RepositoryDuty(self.node, id_), get_added_sender, scopes[id_]
-                    )
-                await publish_report_problems(self.node, self.problems())
-                await trio.sleep(REPOSITORY_CHECK_S)
-                if self.settled_file is not None:
-                    digests = (digest for reporter in self._reporters for digest in reporter.settled_digests)
-                    await self.settled_file.save(frozenset(digests))
+        node, scopes = self.node, dict[str, trio.CancelScope]()
+        restored = self.settled_file.load() if self.settled_file else frozenset[str]()
+        self._reporters.clear()
+
+        def start(key: str, duty: Duty, get_sender: GetSender) -> trio.CancelScope:
+            options = self.get_run_url, self.update_comment, self.quotes_output, restored
+            self._reporters[key] = CommitReporter(node, self.runs, duty, self.singleton_tasks, get_sender, *options)
+            nursery.start_soon(_run_reporter, self._reporters[key], scope := trio.CancelScope())
+            return scope
+
+        with node.changes.watch() as changes:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(announce_presence, node)
+                for name, owner in owners.items():
+                    start(name, OwnerDuty(node, owner), partial(accounts.get_sender, owner))
+                while True:
+                    added = self._list_added()
+                    for id_ in scopes.keys() - added:
+                        scopes.pop(id_).cancel()
+                        del self._reporters[id_]
+                    for id_ in added - scopes.keys():
+                        scopes[id_] = start(id_, RepositoryDuty(node, id_), partial(self._get_added_sender, accounts))
+                    was_idle = self._is_idle
+                    await publish_report_problems(node, self.problems())
+                    await trio.sleep(REPOSITORY_CHECK_S)
+                    if self.settled_file is not None:
+                        digests = (digest for item in self._reporters.values() for digest in item.settled_digests)
+                        await self.settled_file.save(frozenset(digests))
+                    with trio.move_on_after(IDLE_INTERVAL_S if was_idle and self._is_idle else 0):
+                        await changes.wait()
+                    changes.pending.clear()
+
+    @property
+    def _is_idle(self) -> bool:
+        return all(reporter.is_idle for reporter in self._reporters.values())
 
     def _list_added(self) -> set[str]:
         """Return the IDs of the added repositories on forges to which this member has access."""
@@ -130,32 +151,16 @@ class CommitReportingService:
             raise UserError(f"this machine has not yet seen that the repository is now named {commit.repository}")
         return await accounts.get_host_sender(access.host, commit, access.token)
 
-    async def _run_reporter(
-        self, duty: Duty, get_sender: Callable[[Commit], Awaitable[ReportSender | None]], scope: trio.CancelScope
-    ) -> None:
-        reporter = CommitReporter(
-            self.node,
-            self.runs,
-            duty,
-            self.singleton_tasks,
-            get_sender,
-            self.get_run_url,
-            self.update_comment,
-            self.quotes_output,
-            self._restored,
-        )
-        self._reporters.append(reporter)
-        try:
-            with scope:
-                await keep_running(reporter.run)
-        finally:
-            self._reporters = [other for other in self._reporters if other is not reporter]
-
     def retry_now(self, repository: Repository) -> None:
         """Report without further delay, because this machine may have a new token for a repository."""
-        for reporter in self._reporters:
+        for reporter in self._reporters.values():
             reporter.retry_now(repository.full_name)
 
     def problems(self) -> Mapping[str, str]:
         """Return the last error of each run whose statuses are waiting for a retry."""
-        return {str(run): reason for reporter in self._reporters for run, reason in reporter.problems.items()}
+        return {str(run): reason for item in self._reporters.values() for run, reason in item.problems.items()}
+
+
+async def _run_reporter(reporter: CommitReporter, scope: trio.CancelScope) -> None:
+    with scope:
+        await keep_running(reporter.run)

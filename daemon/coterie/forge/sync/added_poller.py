@@ -39,6 +39,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.claims.assignment import rank
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 from coterie_protocols.scheduling.triggers.workflow_starter import SYNC_GRACE_PERIOD_S
+from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 POLLERS: Final = "pollers"
 REPORTERS: Final = "reporters"
@@ -88,6 +89,13 @@ def elect_leader(node: Node, repository: Repository, excluded: Container[str] = 
     return rank(hashlib.sha256(owner.encode()).digest(), candidates)[0] if candidates else None
 
 
+def describe_presence(node: Node) -> object:
+    """Return the inputs of elections that can change without an event."""
+    resumed_at = node.local.get_resume_time(now := node.now())
+    pause = resumed_at, resumed_at > now.monotonic - SYNC_GRACE_PERIOD_S
+    return node.members.online, node.members.find_older_than(TRANSITIONS_VERSION), node.finality.missing_voters, pause
+
+
 @dataclass(slots=True)
 class AddedPoller:
     """Implements `Poller`. `forge_interval_s` is None unless the user chose an interval for forges."""
@@ -107,7 +115,7 @@ class AddedPoller:
     _started_at: float = -inf
     _heard_at: dict[PeerId, float] = field(default_factory=dict[PeerId, float])
     """When each other poller's first announcement since the start was noticed."""
-    _changes: Watcher[RunId | None] | None = None
+    _changes: Watcher[RunId | None] = field(default_factory=Watcher[RunId | None])
 
     def is_leader(self, repository: Repository) -> bool:
         """Return whether this machine polls a repository.
@@ -159,27 +167,37 @@ class AddedPoller:
         node = self.added.node
         self._busy.clear()  # a restart has cancelled those polls
         self._started_at = trio.current_time() if any(node.coterie.repositories) else -inf
+        targets: list[Target] = []
+        listed_at: object = None
+        is_woken = True
         async with trio.open_nursery() as nursery:
             with node.changes.watch() as self._changes:
                 while True:
+                    inputs = node.log.fingerprint, describe_presence(node), [*self.added.entries], [*self.sync.states]
+                    is_starting = trio.current_time() < self._started_at + SYNC_GRACE_PERIOD_S
                     try:
-                        targets = await self.list_targets()
-                        is_starting = trio.current_time() < self._started_at + SYNC_GRACE_PERIOD_S
+                        if self._busy or is_starting or inputs != listed_at:  # the first two depend on the time
+                            targets, is_woken = await self.list_targets(), True
+                            listed_at = None if is_starting else inputs
                         interval_s = STARTUP_ELECTION_INTERVAL_S if is_starting else ELECTION_INTERVAL_S
                         deadline = trio.current_time() + interval_s if targets else inf
                     except UserError as error:
                         log.warning("cannot update the list of pollers", reason=error.message)
-                        targets, deadline = [], trio.current_time() + ELECTION_INTERVAL_S
-                    for batch in self._take_due(targets):
-                        nursery.start_soon(self.poll, batch, self._schedule)
+                        targets, listed_at, is_woken, deadline = (
+                            [],
+                            None,
+                            True,
+                            trio.current_time() + ELECTION_INTERVAL_S,
+                        )
+                    if is_woken or min(self._next_at.values(), default=inf) <= trio.current_time():
+                        for batch in self._take_due(targets):
+                            nursery.start_soon(self.poll, batch, self._schedule)
                     await trio.sleep(TICK_S_MIN)
-                    with trio.move_on_at(min((deadline, *self._next_at.values()))):
-                        await self._wait_for_change(self._changes)
-
-    async def _wait_for_change(self, changes: Watcher[RunId | None]) -> None:
-        async for change in changes:
-            if change is None or any(change in state.approvals for state in self.sync.states.values()):
-                return
+                    with trio.move_on_at(min((deadline, *self._next_at.values()))) as timeout:
+                        async for change in self._changes:
+                            if change is None or any(change in item.approvals for item in self.sync.states.values()):
+                                break
+                    is_woken = not timeout.cancelled_caught
 
     async def list_targets(self) -> list[Target]:
         """Return the repositories that this machine may access, and publish that it may."""
@@ -221,8 +239,7 @@ class AddedPoller:
     def poll_now(self, repository: Repository) -> None:
         """Make a repository due, even if the forge has asked to wait."""
         self._next_at.pop(repository.id, None)
-        if self._changes is not None:
-            self._changes.notify([None])
+        self._changes.notify([None])
 
     def _take_due(self, targets: Sequence[Target]) -> list[list[Target]]:
         """Return the batches to poll now, and mark them as busy."""
@@ -263,8 +280,7 @@ class AddedPoller:
         self._next_at[repository.id] = trio.current_time() + max(wait_s, interval_s)
         self._urgent_at[repository.id] = trio.current_time() + max(wait_s, self._get_interval_s(entry))
         del self._busy[repository.id]
-        if self._changes is not None:
-            self._changes.notify([None])
+        self._changes.notify([None])
 
     def _get_interval_s(self, entry: AddedEntry) -> float:
         if entry.host_type not in DIALECTS:
@@ -340,15 +356,10 @@ class AddedPoller:
         return last.repository.with_options_of(repository) == last.repository and self.sync.is_current(last, version)
 
     async def sync_one(
-        self,
-        repository: Repository,
-        entry: AddedEntry,
-        version: str = "",
-        pushers: Pushers = NO_PUSHERS,
-        is_leader: bool | None = None,
+        self, repository: Repository, entry: AddedEntry, version: str = "", pushers: Pushers = NO_PUSHERS
     ) -> None:
         """Sync a repository unless it is unchanged at `version`, and publish whether this machine can reach it."""
-        is_leader = self.is_leader(repository) if is_leader is None else is_leader
+        is_leader = self.is_leader(repository)
         try:
             with contain_errors():
                 subscription = await self.added.subscribe(repository, entry)
