@@ -57,7 +57,7 @@ def simulate_handover(seed: int) -> World:
 
 async def apply_step(world: World, step: Callable) -> None:
     poller = world.daemons["founder"].service.added_poller
-    repository = await world.daemons["founder"].service.commands.add(URL, "", "token", None, None, initial_modes=OFF)
+    repository = await world.daemons["founder"].service.commands.add(URL, "", "token", initial_modes=OFF)
     subscription = await poller.added.subscribe(repository, poller.added.find_entry(repository))
     await step(Handover(poller.sync, await fetch_state(poller.sync.starter, subscription), ["production.yml"]))
 

@@ -59,7 +59,7 @@ class World:
             await swarm.until(3.0)
             if self.initial_modes:
                 commands = self.daemons[self.pollers[0]].service.commands
-                await commands.add(URL, "", "token", None, None, initial_modes=self.initial_modes)
+                await commands.add(URL, "", "token", initial_modes=self.initial_modes)
             for name in self.pollers:
                 await self.daemons[name].add_repository()
                 await trio.sleep(1.0)

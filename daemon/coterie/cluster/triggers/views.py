@@ -238,7 +238,7 @@ class RepositoryOperations(Protocol):
         name: str,
         token: str,
         pull_request_target: bool | None,
-        default_permissions: str | None = None,
+        default_permissions: Literal["read", "write"] | None = None,
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,

@@ -4,11 +4,11 @@ import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 import trio
 
 from coterie.actions.source.git.repository_names import normalize_repository_name
+from coterie.cluster.triggers.views import AddOptions
 from coterie.cluster.workflow_modes import (
     ACKNOWLEDGED,
     MODES,
@@ -29,7 +29,7 @@ from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.listing import WARNINGS
 from coterie.forge.sync.locations import Location, locate, normalize_location
-from coterie.forge.sync.patterns import Pattern, find_pattern, record_origin
+from coterie.forge.sync.patterns import Pattern, find_pattern, override_options, record_origin
 from coterie.forge.sync.poller import build_cursors
 from coterie.forge.sync.shared_repositories import SharedEntry
 from coterie.forge.sync.sharing import Sharing, plan_sharing
@@ -39,8 +39,6 @@ from coterie_protocols.scheduling.repositories import CURSORS, Repository, build
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.secrets.secret_validation import BadValue
 from coterie_protocols.workflow.syntax.tags import read_tags_untrusted
-
-_SHARED_NOTE: Final = "shared with the servers, like its pattern"
 
 
 @dataclass(slots=True)
@@ -57,21 +55,16 @@ class RepositoryCommands:
         text: str,
         name: str,
         token: str,
-        pull_request_target: bool | None,
-        default_permissions: str | None,
-        files: Sequence[str] = (),
-        initial_modes: Mapping[str, str] | None = None,
-        comment_commands: bool | None = None,
-        reuse_results: bool | None = None,
+        options: AddOptions = AddOptions(),  # noqa: B008 - immutable
         *,
+        initial_modes: Mapping[str, str] | None = None,
         is_shared: bool = False,
-        share_workflows: bool | None = None,
         notes: list[str] | None = None,
         check_automatic: Callable[[Repository], None] | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
-        If there are `files`, only those workflows run from now on, besides any that were migrated. `initial_modes`
+        If `options` name workflows, only those run from now on, besides any that were migrated. `initial_modes`
         apply only if the repository has not been added yet. With `is_shared`, the servers get access too, and `notes`
         receives a description of what they got. A new repository has the credential and the options of its pattern
         by default. If no person chose it, `check_automatic` may refuse it. Raise UserError on failure.
@@ -79,8 +72,8 @@ class RepositoryCommands:
         added, sync = self.poller.added, self.poller.sync
         node = added.node
         self._require_poller_roles("add")
-        if files or initial_modes:
-            require_support(added.node)
+        if options.workflows or initial_modes:
+            require_support(node)
         if is_shared:
             added.shared.values.require_admin("share a repository")
         added.shared.refresh()
@@ -101,41 +94,26 @@ class RepositoryCommands:
             if check_automatic is not None:
                 check_automatic(location.repository)
             if is_new and pattern and offer and matches_pattern(pattern.name, location.repository.name):
-                options = pattern.options
-                pull_request_target = (
-                    options.pull_request_target if pull_request_target is None else pull_request_target
-                )
-                comment_commands = options.comment_commands if comment_commands is None else comment_commands
-                reuse_results = options.reuse_results if reuse_results is None else reuse_results
-                share_workflows = options.share_workflows if share_workflows is None else share_workflows
-                default_permissions = default_permissions or options.default_permissions
-                files = files or options.workflows
-                if pattern.is_migration and not files:
+                options = override_options(pattern.options, options)
+                if pattern.is_migration and not options.workflows:
                     initial_modes = {OTHERS: "off"}
-                if files or initial_modes:
+                if options.workflows or initial_modes:
                     require_support(node)
                 if not token:
                     entry = replace(offer.entry, id=entry.id, host_id=entry.host_id)
             if isinstance(entry, SharedEntry):
                 if (share := added.shared.shares.get(pattern.id if pattern else "")) is None:
                     raise TryLater("its pattern has just been removed", "repeat the command")
-                sharing = Sharing(entry, added.shared.app if share.app else None, (), (_SHARED_NOTE,))
+                app = added.shared.app if share.app else None
+                sharing = Sharing(entry, app, (), ("shared with the servers, like its pattern",))
             elif is_shared:
                 chosen = replace(location, entry=entry if entry.token else location.entry)
                 sharing = await plan_sharing(added, chosen)
                 entry = sharing.entry
             elif not entry.token:
                 entry = added.shared.entries.get(entry.id, entry)
-            repository = _merge(
-                location.repository,
-                recorded,
-                keeps_name=not name,
-                target=pull_request_target,
-                permissions=default_permissions,
-                reuses=reuse_results,
-            )
-            repository = self._choose_comment_commands(repository, recorded, comment_commands)
-            repository = _choose_workflow_sharing(repository, recorded, share_workflows)
+            repository = _merge(location.repository, recorded, options, keeps_name=not name)
+            repository = self._choose_comment_commands(repository, recorded, options.comment_commands)
             if repository.state:
                 raise UserError(f"{repository.name} is archived", "unarchive it first")
             replaced = self._find_replaced(repository)
@@ -145,7 +123,7 @@ class RepositoryCommands:
             try:
                 subscription = await added.subscribe(repository, entry)
                 git = await subscription.fetch(())
-                optional = pattern.options.workflows if pattern else ()
+                files, optional = options.workflows, pattern.options.workflows if pattern else ()
                 modes = await _select_workflows(subscription, git, files, optional) if files else {}
                 if initial_modes and recorded is not None and recorded.mode == "discovered":
                     await _require_untagged(subscription, git)
@@ -321,28 +299,17 @@ async def _select_workflows(
     return changes | {OTHERS: "off"} | {name: "run" for name in names if modes.get(name) != "moved"}
 
 
-def _choose_workflow_sharing(new: Repository, recorded: Repository | None, choice: bool | None) -> Repository:
-    if choice and new.host_type not in DIALECTS:
-        raise UserError(f"{new.name} is not on a forge, so it has no owner to share with", "omit --share-workflows")
-    if choice is None:
-        return replace(new, shared_with=recorded.shared_with if recorded else "")
-    return replace(new, shared_with=new.hosted_owner if choice else "")
-
-
-def _merge(
-    located: Repository,
-    recorded: Repository | None,
-    *,
-    keeps_name: bool,
-    target: bool | None,
-    permissions: str | None,
-    reuses: bool | None,
-) -> Repository:
+def _merge(new: Repository, recorded: Repository | None, options: AddOptions, *, keeps_name: bool) -> Repository:
     """Return the record to save. Adding a repository again keeps the options that are not given."""
-    if recorded is not None and keeps_name and located.member:
-        located = replace(located, name=recorded.name, full_name=recorded.full_name)
-    is_enabled = bool(recorded and recorded.pull_request_target) if target is None else target
-    permissions = permissions or (recorded.default_permissions if recorded else "")
-    reuses = bool(recorded and recorded.reuse_results) if reuses is None else reuses
-    located = replace(located, reuse_results="true" if reuses else "")
-    return replace(located, pull_request_target="true" if is_enabled else "", default_permissions=permissions)
+    if options.share_workflows and new.host_type not in DIALECTS:
+        raise UserError(f"{new.name} is not on a forge, so it has no owner to share with", "omit --share-workflows")
+    if recorded is not None and keeps_name and new.member:
+        new = replace(new, name=recorded.name, full_name=recorded.full_name)
+    old = recorded or new
+    return replace(
+        new,
+        pull_request_target={None: old.pull_request_target, True: "true", False: ""}[options.pull_request_target],
+        reuse_results={None: old.reuse_results, True: "true", False: ""}[options.reuse_results],
+        shared_with={None: old.shared_with, True: new.hosted_owner, False: ""}[options.share_workflows],
+        default_permissions=options.default_permissions or old.default_permissions,
+    )

@@ -6,9 +6,9 @@ machine adds any of them, so each is an ordinary added repository that does not 
 
 import shlex
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 import trio
@@ -27,7 +27,14 @@ from coterie.forge.sync.added_poller import POLLERS, READY, elect_leader, read_p
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.locations import STORED_TOKEN, Location, parse_pattern
 from coterie.forge.sync.mirrors import RemoteRepository
-from coterie.forge.sync.patterns import Pattern, find_pattern, list_resurrected, map_used_names, was_removed
+from coterie.forge.sync.patterns import (
+    Pattern,
+    find_pattern,
+    list_resurrected,
+    map_used_names,
+    override_options,
+    was_removed,
+)
 from coterie.forge.sync.sharing import plan_sharing
 from coterie.node.interface import Node
 from coterie.system.error_boundaries import contain_errors
@@ -46,9 +53,8 @@ _DELAYED: Final = "it is added once an admin's machine with the pattern's token 
 log = structlog.get_logger(__name__)
 
 
-class _Match(NamedTuple):
-    repository: Repository
-    is_fork: bool
+_Matches = dict[Repository, bool]
+"""Whether each repository is a fork."""
 
 
 @dataclass(slots=True)
@@ -84,22 +90,21 @@ class PatternService:
             owner_id, matches = await _list_matches(api, pattern)
             if pattern is new:
                 used = map_used_names(node.coterie.repositories)
-                ids = (item.host_id for item, _ in matches if not used.get(item.name, set()) - {item.id})
+                ids = (item.host_id for item in matches if not used.get(item.name, set()) - {item.id})
                 pattern = replace(pattern, owner_id=owner_id, selected=tuple(ids))
-            given = {key: value for key, value in asdict(options).items() if value not in (None, ())}
-            pattern = replace(pattern, options=replace(pattern.options, **given))
+            pattern = replace(pattern, options=override_options(pattern.options, options))
             pattern = pattern if is_automatic is None else replace(pattern, is_automatic=is_automatic)
             notes = await self._store_credential(pattern, entry, is_shared)
             if pattern != shared.patterns.get(pattern.id):
                 await shared.values.put(record := pattern.build_record(), record.content)
                 shared.refresh()
-            selected = [item for item, _ in matches if self._is_selected(pattern, item)]
-            others = [match for match in matches if match.repository not in selected]
+            selected = [item for item in matches if self._is_selected(pattern, item)]
+            others = {item: is_fork for item, is_fork in matches.items() if item not in selected}
             await self._publish(pattern, READY, self._explain_waiting(pattern, others))
             return replace(
                 self._build_view(pattern),
                 selected={item.name: f"{item.server_url}/{item.full_name}" for item in selected},
-                removed=tuple(item.name for item, _ in others if was_removed(node.coterie.repositories, item.id)),
+                removed=tuple(item.name for item in others if was_removed(node.coterie.repositories, item.id)),
                 notes=notes,
             )
 
@@ -232,10 +237,10 @@ class PatternService:
         unable = [member for member, text in statuses.items() if text != READY or not node.members.may(member, "admin")]
         return elect_leader(node, stand_in, unable) or elect_leader(node, stand_in)
 
-    def _explain_waiting(self, pattern: Pattern, matches: list[_Match]) -> dict[Repository, str]:
+    def _explain_waiting(self, pattern: Pattern, matches: _Matches) -> dict[Repository, str]:
         repositories, waiting = self.added.node.coterie.repositories, dict[Repository, str]()
         used = map_used_names(repositories)
-        for item, is_fork in matches:
+        for item, is_fork in matches.items():
             if self._is_undecided(pattern, item.id, item.name):
                 reasons = {
                     RECREATED: bool(used.get(item.name, set()) - {item.id}),
@@ -248,14 +253,14 @@ class PatternService:
                 waiting[item] = next((reason for reason, applies in reasons.items() if applies), _DELAYED)
         return waiting
 
-    async def _add_automatically(self, pattern: Pattern, matches: list[_Match]) -> dict[Repository, str]:
+    async def _add_automatically(self, pattern: Pattern, matches: _Matches) -> dict[Repository, str]:
         """Add the repositories that need no admin, and return why the others wait."""
         waiting = self._explain_waiting(pattern, matches)
         for item in [item for item, reason in waiting.items() if reason == _DELAYED]:
             if _is_current_admin(self.added.node):
                 try:
                     check = partial(self._require_eligible, pattern, item)
-                    await self.commands.add(item.name, "", "", None, None, check_automatic=check)
+                    await self.commands.add(item.name, "", "", check_automatic=check)
                     del waiting[item]
                     log.info("added a new repository", repository=item.name, pattern=pattern.name)
                 except UserError as error:
@@ -266,7 +271,7 @@ class PatternService:
         """The repository, the pattern and the clock may all have changed since the listing."""
         _require_support(self.added.node)
         self.added.shared.refresh()
-        is_eligible = self._explain_waiting(pattern, [_Match(located, False)]).get(located) == _DELAYED
+        is_eligible = self._explain_waiting(pattern, {located: False}).get(located) == _DELAYED
         if located.id != listed.id or not is_eligible or not _is_current_admin(self.added.node):
             raise TryLater("it changed while it was being added")
 
@@ -281,7 +286,7 @@ class PatternService:
             await update_notes(node, topic, dict.fromkeys(read_notes(node, topic), "") | notes)
 
 
-async def _list_matches(api: GitHubApi, pattern: Pattern) -> tuple[str, list[_Match]]:
+async def _list_matches(api: GitHubApi, pattern: Pattern) -> tuple[str, _Matches]:
     """Return the owner's ID, and its unarchived repositories that match."""
     scanner = RepositoryScanner(api, pattern.owner, reads_files=False)
     await scanner.scan()
@@ -289,15 +294,15 @@ async def _list_matches(api: GitHubApi, pattern: Pattern) -> tuple[str, list[_Ma
     if pattern.owner_id not in ("", owner_id):
         hint = "remove the pattern, and add it again if you trust that account"
         raise NotAllowed(f"the name {pattern.owner} now belongs to another account", hint)
-    matches: list[_Match] = []
+    matches: _Matches = {}
     for item in (result.repository for result in scanner.results.values()):
         owner, _, name = item.full_name.partition("/")
         remote = RemoteRepository(api.host, owner, name, item.branch, str(item.id), item.is_private)
         if matches_pattern(pattern.name, remote.hosted_name):
-            matches.append(_Match(remote.build_record("added"), item.is_fork))
+            matches[remote.build_record("added")] = item.is_fork
     if len(matches) > ADDED_MAX:
         raise UserError(f"{pattern.name} matches more than {ADDED_MAX} repositories", "use a narrower pattern")
-    return owner_id, sorted(matches, key=lambda match: match.repository.name)
+    return owner_id, dict(sorted(matches.items(), key=lambda match: match[0].name))
 
 
 async def _fetch_owner_id(api: GitHubApi, owner: str) -> str:

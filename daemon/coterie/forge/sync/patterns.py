@@ -4,7 +4,7 @@ Only admins write these records. A pattern's credential is stored like a reposit
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
 from typing import Final
 
@@ -55,6 +55,10 @@ class Pattern:
 
 
 _ADAPTER: Final = TypeAdapter(Pattern)
+
+
+def override_options(defaults: AddOptions, given: AddOptions) -> AddOptions:
+    return replace(defaults, **{key: value for key, value in asdict(given).items() if value not in (None, ())})
 
 
 def read_patterns(records: Iterable[SharedRecord]) -> dict[str, Pattern]:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import structlog
 import trio
@@ -217,7 +217,7 @@ class RepositoryService:
         name: str,
         token: str,
         pull_request_target: bool | None,
-        default_permissions: str | None = None,
+        default_permissions: Literal["read", "write"] | None = None,
         files: tuple[str, ...] = (),
         comment_commands: bool | None = None,
         reuse_results: bool | None = None,
@@ -226,19 +226,10 @@ class RepositoryService:
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
         notes: list[str] = []
-        repository = await self.commands.add(
-            location,
-            name,
-            token,
-            pull_request_target,
-            default_permissions,
-            files,
-            comment_commands=comment_commands,
-            reuse_results=reuse_results,
-            is_shared=is_shared,
-            share_workflows=share_workflows,
-            notes=notes,
+        options = AddOptions(
+            pull_request_target, default_permissions, comment_commands, reuse_results, share_workflows, files
         )
+        repository = await self.commands.add(location, name, token, options, is_shared=is_shared, notes=notes)
         warnings = await self.audit_added(repository) if self.audit_added else []
         view = self._build_view(repository, self._registry.list_files())
         return replace(view, warnings=(*view.warnings, *warnings), notes=tuple(notes))

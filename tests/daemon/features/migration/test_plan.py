@@ -10,6 +10,7 @@ from coterie.actions.runner.job_images.store import ImageIndex
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.cluster.triggers.views import AddOptions
 from coterie.features.migration.command import _print_plan
 from coterie.features.migration.obstacles import RELAYED_SCOPES
 from coterie.features.relay.api.api_routes import ROUTES
@@ -57,7 +58,7 @@ async def test_each_reason_has_a_remedy_that_removes_it(world: World, capsys) ->
     assert "separate file" in raised.value.hint
 
     push_workflows(world, image=build_workflow(login % "REGISTRY_TOKEN"))
-    await world.service.commands.add(world.url, "", "", True, None)
+    await world.service.commands.add(world.url, "", "", AddOptions(pull_request_target=True))
     workflows = await plan(world)
     assert (workflows["target.yml"].obstacles, workflows["image.yml"].obstacles) == ((), ())
     assert {item.mode for item in workflows.values()} == {"off"}
