@@ -17,7 +17,7 @@ SHORT = {"lint": 5.0}
 
 
 @pytest.fixture
-async def account(autojump_clock, monkeypatch):
+async def account(monkeypatch):
     account = BusyAccount()
     transport, headers = account.forge.make_transport(), {"User-Agent": "test"}
     monkeypatch.setattr(
@@ -52,7 +52,7 @@ def list_read(account):
     return {item.target.split("/")[-2] for item in account.forge.requests if "/commits/" in item.target}
 
 
-async def test_a_restart_reads_only_the_commits_that_were_not_settled(account, tmp_path):
+async def test_a_restart_reads_only_the_commits_that_were_not_settled(account, tmp_path, autojump_clock):
     async with account.start():
         await account.add("acme/app", is_reported=False)
         async with run_service(account, tmp_path / "settled"):
@@ -71,7 +71,9 @@ async def test_a_restart_reads_only_the_commits_that_were_not_settled(account, t
 
 
 @pytest.mark.parametrize("change", ["another reporter", "a damaged file"])
-async def test_a_restart_reads_a_settled_commit_in_case_of_doubt(account, tmp_path, monkeypatch, change):
+async def test_a_restart_reads_a_settled_commit_in_case_of_doubt(
+    account, tmp_path, monkeypatch, autojump_clock, change
+):
     async with account.start():
         await account.add("acme/app", is_reported=False)
         async with run_service(account, tmp_path / "settled"):
