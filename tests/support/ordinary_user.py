@@ -19,31 +19,37 @@ from coterie.actions.sandbox.processes.system_calls import (
 )
 
 NOBODY = 65534
+FIRST_USER = 1000
+"""The ID that most people have on their own machine."""
 _TUN = "/dev/net/tun"
 
 
-def run_as_ordinary_user(command: list[str], **options) -> subprocess.CompletedProcess:
+def run_as_ordinary_user(command: list[str], user_id: int = NOBODY, **options) -> subprocess.CompletedProcess:
     with tempfile.TemporaryDirectory() as directory:
-        return subprocess.run([*build_wrapper(Path(directory)), *command], **options)
+        return subprocess.run([*build_wrapper(Path(directory), user_id=user_id), *command], **options)
 
 
-def build_wrapper(directory: Path, system: Path | None = None) -> list[str]:
+def build_wrapper(directory: Path, system: Path | None = None, user_id: int = NOBODY) -> list[str]:
     """Return the prefix of such a command. It writes files to `directory`.
 
     `system` is the root directory of another distribution, whose /usr and /etc replace the machine's.
     """
     if system is not None:
         (directory / "system").symlink_to(system)
-    return [sys.executable, "-P", __file__, str(directory)]
+    return [sys.executable, "-P", __file__, str(directory), str(user_id)]
 
 
-def _enter(directory: Path) -> None:
+def _enter(directory: Path, user_id: int) -> None:
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
     if (directory / "system").exists():
         for path in ("/usr", "/etc"):
             attach_tree(clone_tree(f"{directory}/system{path}"), path)
-    (ids := directory / "ids").write_text(f"{NOBODY}:1000000:65536\n")
+    if f":x:{user_id}:" not in (accounts := Path("/etc/passwd").read_text()):
+        (passwd := directory / "passwd").write_text(f"{accounts}alice:x:{user_id}:{user_id}::/:/bin/sh\n")
+        passwd.chmod(0o644)
+        attach_tree(clone_tree(str(passwd)), "/etc/passwd")
+    (ids := directory / "ids").write_text(f"{user_id}:1000000:65536\n")
     ids.chmod(0o644)
     for path in ("/etc/subuid", "/etc/subgid"):
         attach_tree(clone_tree(str(ids)), path)
@@ -54,8 +60,8 @@ def _enter(directory: Path) -> None:
     mount("tmpfs", "/var/lib/dpkg", 0)  # preparing the overlays for `sudo` would take a minute
     _expose({*map(os.path.realpath, list_runtime_paths())})
     os.setgroups([])
-    os.setresgid(NOBODY, NOBODY, NOBODY)
-    os.setresuid(NOBODY, NOBODY, NOBODY)
+    os.setresgid(user_id, user_id, user_id)
+    os.setresuid(user_id, user_id, user_id)
 
 
 def _expose(paths: set[str]) -> None:
@@ -69,5 +75,5 @@ def _expose(paths: set[str]) -> None:
 
 
 if __name__ == "__main__":
-    _enter(Path(sys.argv[1]))
-    os.execvp(sys.argv[2], sys.argv[2:])
+    _enter(Path(sys.argv[1]), int(sys.argv[2]))
+    os.execvp(sys.argv[3], sys.argv[3:])

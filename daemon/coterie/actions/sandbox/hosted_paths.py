@@ -7,8 +7,9 @@ HOSTED_TOOL_CACHE: Final = "/opt/hostedtoolcache"
 SHADOWED_TOOL_CACHE: Final = "/home/.hostedtoolcache"
 """Where a job with fixed paths sees the machine's own HOSTED_TOOL_CACHE, which the job's tool cache covers."""
 DOCKER_SOCKET: Final = "/run/docker.sock"
-ENGINE_RUNTIME_DIR: Final = "/run/user/1000/engine"
+ENGINE_RUNTIME_DIR: Final = "/run/user/65535/engine"
 """Where a job's own container engine keeps its sockets, locks and network namespaces.
 
-The AppArmor profile of pasta lets it open namespaces only below /run/user/UID, with any UID.
+The AppArmor profile of pasta lets it open namespaces only below /run/user/UID, with any UID. No user can have this one.
+Podman's client would try to write to the directory of the job's own UID, which is read-only.
 """

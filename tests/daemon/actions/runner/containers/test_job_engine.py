@@ -22,7 +22,7 @@ from coterie.system.wall_clock import unix_ms
 from support.container_engine import IMAGE, build_image_archive, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
 from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, TIMEOUT_S, make_harness, run, set_git_metadata
-from support.ordinary_user import NOBODY, run_as_ordinary_user
+from support.ordinary_user import FIRST_USER, run_as_ordinary_user
 from support.runner_harness import make_single_job_workflow
 
 pytestmark = NEEDS_JOB_ENGINE
@@ -75,7 +75,7 @@ jobs:
 }
 
 
-@pytest.mark.parametrize("user", [0, NOBODY])
+@pytest.mark.parametrize("user", [0, FIRST_USER])
 def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
     with TemporaryDirectory(dir="/tmp") as name:
         top = Path(name)
@@ -100,7 +100,7 @@ def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
             "COTERIE_SOCKET": f"{top}/data/socket",
         }
         options = {"cwd": top / "app", "env": env, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
-        result = run_as_ordinary_user(command, **options) if user else subprocess.run(command, **options)
+        result = run_as_ordinary_user(command, user, **options) if user else subprocess.run(command, **options)
         assert result.returncode == 0, result.stdout + result.stderr
         markers = ("docker exited with 7.", "Compose exited with 8.", "confined-42")
         assert "cannot save" not in result.stdout
