@@ -10,6 +10,8 @@ from pathlib import Path
 
 CALLS = "landlock_create_ruleset landlock_add_rule landlock_restrict_self add_key keyctl request_key"
 """The system calls that the container allows in addition to the defaults."""
+DISK = "/mnt/disk"
+"""A directory on an ordinary file system. The root is an overlay, which cannot hold the layers of another one."""
 BOOT_S_MAX = 120.0
 COMMAND_S_MAX = 600.0
 POLL_S = 0.2
@@ -64,6 +66,7 @@ class Machine:
     def start(self) -> None:
         """Boot the machine and wait until all services have started."""
         options = ["--register=no", "--private-network", "--resolv-conf=off", "--quiet"]
+        options.append(f"--bind={self.root.with_name('disk')}:{DISK}")
         if not Path("/run/systemd/system").is_dir():
             options.append("--keep-unit")
         with open(self.root.parent / "console.log", "ab") as console:
@@ -111,10 +114,10 @@ class Machine:
 @contextmanager
 def boot_machine(image: Path, scratch: Path) -> Generator[Machine]:
     """Boot a machine from `image`, and destroy it on exit."""
-    layers = [scratch / name for name in ("changes", "work", "root")]
+    layers = [scratch / name for name in ("changes", "work", "root", "disk")]
     for layer in layers:
         layer.mkdir(parents=True)
-    changes, work, root = layers
+    changes, work, root, _ = layers
     options = f"lowerdir={image},upperdir={changes},workdir={work}"
     subprocess.run(["mount", "-t", "overlay", "overlay", "-o", options, root], check=True)
     instance = Machine(root)

@@ -19,7 +19,7 @@ from io import BytesIO
 from pathlib import Path
 
 from image import CACHE, ROOT, ensure_image
-from machine import CheckFailed, Machine, boot_machine, remove_cgroups
+from machine import DISK, CheckFailed, Machine, boot_machine, remove_cgroups
 
 RELEASE = "8d7a38b"
 RELEASE_RECIPE = (
@@ -73,13 +73,29 @@ sudo cp -r .git /srv/bump.git && sudo chown -R coterie /srv/bump.git && git remo
 coterie repository add /srv/bump.git
 git switch --quiet --create dependabot/pip/trio
 """
-SMALL_IMAGE = """\
+SMALL_ROOT = """\
 set -e
 mkdir -p /srv/small/usr && cd /srv/small && ln -s usr/bin usr/lib usr/lib64 .
 programs=$(which sh env tail sleep cat)
 cp -L --parents $programs $(ldd $programs | grep -o '/lib[^ ]*' | sort -u | sed 's#^#/usr#') .
 tar -cf /srv/small.tar . && cd /
-runuser -u coterie -- env -i PATH=$PATH HOME=/var/lib/coterie podman import --quiet /srv/small.tar localhost/small
+"""
+IMPORT_AS_SERVICE = (
+    "runuser -u coterie -- env -i PATH=$PATH HOME=/var/lib/coterie podman import --quiet /srv/small.tar localhost/small"
+)
+DATA_ON_DISK = f"""\
+set -e
+for directory in /var/lib/coterie /home/alice/.local/state; do
+    mkdir -p $directory {DISK}$directory && mount --bind {DISK}$directory $directory
+done
+chown -R alice: /home/alice
+"""
+IMAGE_JOB = """\
+on: push
+jobs:
+  inside:
+    runs-on: ubuntu-latest
+    steps: [{run: 'test ! -e /usr/bin/systemctl && echo "$USER is in the image"', shell: sh}]
 """
 CONTAINER_JOB = """\
 on: push
@@ -239,7 +255,7 @@ def check_fresh_install(one: Machine) -> None:
     check_gpus(one)
     one.run("sudo coterie service install --containers")
     expect(one.run("coterie status"), r"labels .*\bcontainers\b")
-    one.run(SMALL_IMAGE, "root")
+    one.run(SMALL_ROOT + IMPORT_AS_SERVICE, "root")
     wait_for(one, run := submit(one, CONTAINER_JOB), "success")
     expect(one.run(f"coterie logs {run}"), "podman, in the job's sandbox")
     wait_for(one, submit(one, DOCKER_JOB), "success")
@@ -251,6 +267,23 @@ def check_fresh_install(one: Machine) -> None:
         one.run(command)
     check_jobs(one)
     one.run("coterie service uninstall --user")
+
+
+def check_images(one: Machine) -> None:
+    """Check that the system service and a user's local run have the same image, although they share no files."""
+    unpack(archive_working_tree(), one.root / "home/alice/coterie")
+    one.run(DATA_ON_DISK + SMALL_ROOT, "root")
+    one.run(INSTALL)
+    for command in read_manual_commands()["Run the daemon as a service"]:
+        one.run(command)
+    one.run("podman import --quiet /srv/small.tar small && podman save --quiet --output small.tar small", "alice")
+    one.run("coterie image set ubuntu-latest small.tar && rm small.tar && podman rmi --all")
+    wait_for(one, run := submit(one, IMAGE_JOB), "success")
+    outputs = [one.run(f"coterie logs {run}"), one.run("mkdir app && mv ci.yml app && cd app && coterie run ci.yml")]
+    image = json.loads(one.run("coterie image list --json"))["images"][0]["variants"][0]["digest"]
+    for output in outputs:
+        expect(output, "runner is in the image")
+        expect(output, image.removeprefix("sha256:")[:12])
 
 
 def upgrade(one: Machine) -> None:
@@ -288,7 +321,7 @@ def hold_exclusive_lock() -> Generator[None]:
 def main() -> None:
     """Run the named scenarios, or all of them, each on a fresh machine."""
     image = ensure_image()
-    scenarios = {"first_day": check_fresh_install, "upgrade": upgrade}
+    scenarios = {"first_day": check_fresh_install, "images": check_images, "upgrade": upgrade}
     failed = 0
     for name in sys.argv[1:] or scenarios:
         print(f"== {name}", flush=True)

@@ -17,13 +17,23 @@ sys.path.insert(0, str(ROOT / "tests" / "service"))
 from image import CACHE, QUIET  # noqa: E402
 from machine import CheckFailed, Machine, boot_machine  # noqa: E402
 
-PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,sudo,procps,iproute2"
+PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,sudo,procps,iproute2,apparmor"
 DATA = "/var/lib/coterie"
+LIKE_UBUNTU = """\
+set -e
+cd /usr/sbin && dpkg-divert --quiet --rename $PWD/apparmor_parser
+printf '#!/bin/sh\\napparmor_parser.distrib --skip-kernel-load "$@" && echo "$@" >/srv/loaded' >apparmor_parser
+chmod 755 apparmor_parser
+cp -r /proc/sys/kernel /srv/kernel 2>/dev/null || true  # some of its files cannot be read
+echo 1 >/srv/kernel/apparmor_restrict_unprivileged_userns
+mount --bind /srv/kernel /proc/sys/kernel
+"""
+"""Simulates Ubuntu's sysctl. A container cannot load a profile, so the parser only compiles it."""
 
 
 def built_image() -> Path:
     """Return a Debian 13 image without Python, building it if it is not cached."""
-    image, staging_dir = CACHE / "bare-trixie", CACHE / f"bare-new-{os.getpid()}"
+    image, staging_dir = CACHE / "bare-trixie-apparmor", CACHE / f"bare-new-{os.getpid()}"
     if not image.exists():
         CACHE.mkdir(exist_ok=True)
         command = ["mmdebstrap", "--quiet", "--variant=minbase", f"--include={PACKAGES}", "trixie", staging_dir]
@@ -97,6 +107,15 @@ def service_from_a_home(one: Machine) -> None:
     one.run("coterie service uninstall --purge && ! ls /opt/coterie", "root")
 
 
+def package_on_ubuntu(one: Machine) -> None:
+    """The package gives the service the AppArmor profile, and its removal takes the profile away."""
+    one.run(LIKE_UBUNTU, "root")
+    one.run("dpkg -i /srv/coterie.deb 2>&1 | grep 'loaded /etc/apparmor.d/coterie'", "root")
+    one.run("grep -e --replace /srv/loaded && test -e /etc/apparmor.d/coterie", "root")
+    one.run("runuser -u coterie -- /usr/local/libexec/coterie/sandbox-$(id -u coterie) true", "root")
+    one.run("dpkg --purge coterie && test ! -e /etc/apparmor.d/coterie && test ! -e /usr/local/libexec/coterie", "root")
+
+
 def main() -> None:
     """Run all checks and print the result on the last line."""
     image = built_image()
@@ -107,6 +126,7 @@ def main() -> None:
                 life_of_a_package(host)
                 host.run("dpkg --purge coterie", "root")
                 service_from_a_home(host)
+                package_on_ubuntu(host)
         except CheckFailed as error:
             sys.exit(f"FAILED: {error}")
     print("Package and archive work as services.")
