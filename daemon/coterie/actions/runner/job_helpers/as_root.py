@@ -9,6 +9,7 @@ This script is started by path and may use only the standard library.
 """
 
 import ctypes
+import grp
 import os
 import pwd
 import re
@@ -31,8 +32,10 @@ _APT_DEFAULT_OPTIONS = ("-o", "APT::Get::Assume-Yes=true", "-o", "APT::Sandbox::
 _CLONE_NEWUSER = 0x10000000
 _ROOT_NAMESPACE = "/dev/coterie-root"
 """The user namespace with subordinate IDs, if there is one: see `coterie.actions.sandbox.processes.users`."""
-_OWNERSHIP_COMMANDS = ("chown", "chgrp")
-"""Commands whose arguments may name users that are not mapped in the root namespace."""
+OWNERSHIP_COMMANDS = ("chown", "chgrp", "install")
+"""Commands that are wrapped under `sudo`. The job's user is root there, so its usual ID does not exist."""
+OWNERSHIP_VARIABLE = "COTERIE_OWNERSHIP"
+"""The variable in which the runner gives the job's UID, its GID and the directory of those wrappers."""
 _OVERFLOW_ID = 65534
 """The ID of `nobody`, and the apparent owner of every file whose real owner is not mapped in the namespace."""
 _HOSTED_USER = "runner"
@@ -62,7 +65,37 @@ def main() -> None:
 
 
 def _emulate(name: str, arguments: list[str]) -> int:
+    if name in OWNERSHIP_COMMANDS:
+        user_id, group_id, wrappers = os.environ[OWNERSHIP_VARIABLE].split(":", 2)
+        os.environ["PATH"] = ":".join(directory for directory in os.get_exec_path() if directory != wrappers)
+        _exec([name, *translate_owners(name, arguments, user_id, group_id)])
     return _run_sudo(arguments) if name == "sudo" else _run_apt(name, arguments)
+
+
+def translate_owners(name: str, arguments: list[str], user_id: str, group_id: str) -> list[str]:
+    """Return the arguments of an ownership command, with root in place of the job's user and group."""
+
+    def translate(owner: str, is_group: bool) -> str:
+        if not is_group and ":" in owner:
+            user, _, group = owner.partition(":")
+            return f"{translate(user, False)}:{translate(group, True)}"
+        number = owner
+        with suppress(KeyError):
+            number = str(grp.getgrnam(owner).gr_gid if is_group else pwd.getpwnam(owner).pw_uid)
+        return "root" if number == (group_id if is_group else user_id) else owner
+
+    result = list(arguments)
+    for index, argument in enumerate(arguments):
+        if name != "install" and not argument.startswith("-"):
+            result[index] = translate(argument, name == "chgrp")
+            break
+        if name == "install" and (option := re.fullmatch(r"(-[A-Za-z]*?[og]|--owner=?|--group=?)(.*)", argument)):
+            is_group = option[1].endswith("g") or "group" in option[1]
+            if option[2]:
+                result[index] = option[1] + translate(option[2], is_group)
+            elif index + 1 < len(arguments):
+                result[index + 1] = translate(arguments[index + 1], is_group)
+    return result
 
 
 def _run_sudo(arguments: list[str]) -> int:
@@ -104,11 +137,8 @@ def _run_sudo(arguments: list[str]) -> int:
                 f"sudo {command[0]}: jobs do not have root privileges on this machine; {OVERLAY_HINT}", file=sys.stderr
             )
         return code
-    if (
-        command[0] in _OWNERSHIP_COMMANDS
-        and subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0
-    ):
-        return 0
+    if os.geteuid() != 0 and (ownership := os.environ.get(OWNERSHIP_VARIABLE)):
+        os.environ["PATH"] = ":".join((ownership.split(":", 2)[2], *os.get_exec_path()))
     become_root()
     if os.path.basename(command[0]) == "locale-gen" and command[1:] and REMEDY_VARIABLE in os.environ:
         _enable_locales(command[1:])

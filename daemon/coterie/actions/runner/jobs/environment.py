@@ -30,6 +30,7 @@ COMMANDS_DIR: Final = "commands"
 """The directory in `Workspace.support` whose programs replace those of the machine in a sandbox."""
 LAST_RESORT_DIR: Final = "on-demand"
 """The last directory on a job's PATH, in `Workspace.support`. It has stand-ins for programs that the machine lacks."""
+_OWNERSHIP_DIR: Final = "under-sudo"
 _USER_BIN_DIRS: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bin", ".dotnet/tools")
 """The directories under the job's HOME where installers put programs. They are added to PATH."""
 _SBIN_DIRS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
@@ -65,6 +66,10 @@ def prepare_job_environment(
     """Create the files that package managers and scripts expect, and return the job's environment."""
     level = confinement.level
     setup = f"export {as_root.REMEDY_VARIABLE}={shlex.quote(overlay_remedy)}\n" if level == "bwrap" else ""
+    if level == "bwrap" and os.geteuid() != 0:
+        ownership = f"{os.geteuid()}:{os.getegid()}:{workspace.to_job(workspace.support / _OWNERSHIP_DIR)}"
+        setup += f"export {as_root.OWNERSHIP_VARIABLE}={shlex.quote(ownership)}\n"
+        _create_shims(workspace, _OWNERSHIP_DIR, as_root.OWNERSHIP_COMMANDS, "-S", as_root.__file__, setup=setup)
     commands = _create_shims(workspace, COMMANDS_DIR, as_root.COMMANDS, "-S", as_root.__file__, setup=setup)
     if level == "bwrap":
         _create_shims(

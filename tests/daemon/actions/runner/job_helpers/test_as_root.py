@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -17,9 +18,8 @@ from coterie.actions.runner.job_helpers.as_root import (
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.actions.sandbox.processes.masking import HOSTED_USER
+from support.ordinary_user import NOBODY, run_as_ordinary_user
 from support.runner_harness import SHORT_GRACE, RunnerHarness
-
-NOBODY = 65534
 
 
 @pytest.mark.parametrize(
@@ -138,6 +138,56 @@ async def test_runner_names_the_user_of_a_sandboxed_job(tmp_path: Path) -> None:
 """
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
     assert f"IDs: {os.geteuid()} {os.geteuid()}" in harness.log.lines
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("chown -R nobody:daemon nobody", "chown -R root:daemon nobody"),
+        ("chown 65534:7 -v file", "chown root:root -v file"),
+        ("chown :7 file", "chown :root file"),
+        ("chgrp -- 65534 7", "chgrp -- 65534 7"),
+        ("install -Do nobody -g7 --owner=65534 --group 7 7", "install -Do root -groot --owner=root --group root 7"),
+        ("install -m 7 nobody -o", "install -m 7 nobody -o"),
+    ],
+)
+def test_only_owners_are_translated(command: str, expected: str) -> None:
+    name, *arguments = command.split()
+    assert [name, *as_root.translate_owners(name, arguments, "65534", "7")] == expected.split()
+
+
+SCRIPT_UNDER_SUDO = """
+import sys, trio
+from pathlib import Path
+from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.actions.sandbox.isolation import rootless_overlay
+from support.runner_harness import RunnerHarness
+
+rootless_overlay.DPKG_STATUS = Path("/etc/passwd")
+rootless_overlay.update_skeleton = lambda directory: (directory / "usr").mkdir(parents=True)
+rootless_overlay._SYSTEM_DIRS = ("/usr",)
+steps = '''
+- run: |
+    touch a b c && sudo chown daemon a b c
+    sudo sh -ec 'chown -R "$SUDO_USER:runner" a; chown $SUDO_UID:$SUDO_GID b; sudo chown runner c'
+    sudo install -o runner -g runner -d d
+    test "$(stat -c %u a b c d | sort -u)" = "$(id -u)"
+'''
+settings = RunnerSettings(env=filter_environment({}), isolation=IsolationSettings("bwrap"))
+harness = RunnerHarness(Path(sys.argv[1]), settings)
+assert trio.run(harness.run_steps, steps).status == "success", harness.log.text
+"""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="giving a user subordinate IDs requires root")
+def test_script_under_sudo_can_give_files_to_the_jobs_user() -> None:
+    with TemporaryDirectory() as directory:
+        os.chown(directory, NOBODY, NOBODY)
+        env = {**filter_environment(os.environ), "HOME": directory, "PYTHONPATH": os.pathsep.join(sys.path)}
+        command = [sys.executable, "-c", SCRIPT_UNDER_SUDO, directory]
+        result = run_as_ordinary_user(command, cwd="/", env=env, capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr
 
 
 def test_sudo_can_run_sudo(tmp_path: Path) -> None:
