@@ -16,7 +16,15 @@ import pytest
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.sandbox.isolation.control_groups import ControlGroup, ControlGroups
-from coterie.actions.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement
+from coterie.actions.sandbox.isolation.isolation import (
+    Confinement,
+    Isolation,
+    IsolationFailed,
+    IsolationSettings,
+    Level,
+    build_confinement,
+    find_shortfalls,
+)
 from coterie.actions.sandbox.isolation.strict import build_strict_confinement
 from coterie.actions.sandbox.processes.landlock import apply_landlock, can_scope_abstract_sockets
 from coterie.actions.sandbox.processes.namespaces import enter_sandbox
@@ -338,6 +346,27 @@ async def test_a_missing_private_network_is_reported_unless_it_was_chosen(
     async with make_harness(tmp_path, level, network=network).jobs.prepare() as isolation:
         assert ("no private network" in isolation.loss) == is_reported
         assert isolation.remedy.startswith("dnf install slirp4netns nftables; then restart") == is_reported
+
+
+@pytest.mark.parametrize(
+    ("subordinate", "has_dpkg", "loss", "remedy"),
+    [
+        ((), True, "no container engine", "subordinate IDs"),
+        ((100_000, 100_000, 65_536), False, "cannot install packages", "coterie image set"),
+        ((100_000, 100_000, 65_536), True, "", ""),
+    ],
+)
+def test_what_an_ordinary_user_lacks_at_bwrap_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, subordinate: tuple, has_dpkg: bool, loss: str, remedy: str
+) -> None:
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    monkeypatch.setattr(
+        "coterie.actions.sandbox.isolation.isolation.DPKG_STATUS", tmp_path / ("" if has_dpkg else "no")
+    )
+    confinement = Confinement("bwrap", slirp_program="slirp4netns", subordinate=subordinate)
+    shortfalls = find_shortfalls(IsolationSettings("auto"), confinement, confinement)
+    isolation = Isolation(confinement, requested="auto", shortfalls=shortfalls)
+    assert (len(shortfalls), loss in isolation.loss, remedy in isolation.remedy) == (bool(loss), True, True)
 
 
 @pytest.fixture

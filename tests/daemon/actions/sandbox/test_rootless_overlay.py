@@ -42,7 +42,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
             (top / name).mkdir()
             os.chown(top / name, NOBODY, NOBODY)
         monkeypatch.setattr(rootless_overlay, "_CONFIG_DIR", f"{top}/etc")
-        monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", top / "status")
+        monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", top / "status")
         yield top
 
 
@@ -117,7 +117,7 @@ def test_skeleton_has_host_users_without_passwords(tmp_path: Path, monkeypatch: 
     settings.mkdir()
     (settings / "passwd").write_text("root:x:0:0::/root:/bin/sh\npostgres:x:5:5::/:/bin/sh\n")
     (settings / "shadow").write_text("root:secret:1::::::\n")
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", settings / "passwd")
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", settings / "passwd")
     monkeypatch.setattr(rootless_overlay, "_CONFIG_DIR", str(settings))
     update_skeleton(skeleton, (str(settings),))
     assert Path(f"{skeleton}{settings}/shadow").read_text() == "root:*:1:0:99999:7:::\npostgres:*:1:0:99999:7:::\n"
@@ -125,7 +125,7 @@ def test_skeleton_has_host_users_without_passwords(tmp_path: Path, monkeypatch: 
 
 def test_skeleton_does_not_contain_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (installed := tmp_path / "status").touch()
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", installed)
     (tmp_path / "state" / "coterie" / "logs").mkdir(parents=True)
     update_skeleton(tmp_path / "state" / "coterie" / "machine", (str(tmp_path),))
     inside = Path(f"{tmp_path}/state/coterie/machine{tmp_path}/state/coterie")
@@ -134,7 +134,7 @@ def test_skeleton_does_not_contain_itself(tmp_path: Path, monkeypatch: pytest.Mo
 
 def test_skeleton_is_updated_when_packages_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (installed := tmp_path / "status").touch()
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", installed)
     skeleton, system_dir = tmp_path / "data" / "machine", tmp_path / "place"
     for name, changes, expected in (("a", True, True), ("b", False, False), ("c", True, True)):
         (system_dir / name).mkdir(parents=True)
@@ -154,7 +154,7 @@ def test_skeleton_is_updated_when_subordinate_ids_change(machine: Path) -> None:
 
 def test_skeleton_ignores_directories_that_disappear(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (installed := tmp_path / "status").touch()
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", installed)
     for name in ("gone", "kept"):
         (tmp_path / "var" / name).mkdir(parents=True)
 
@@ -215,7 +215,7 @@ def test_the_skeleton_may_be_inside_a_system_directory(machine: Path) -> None:
 
 def test_an_update_excludes_others_and_counts_only_if_complete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (installed := tmp_path / "status").touch()
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", installed)
     skeleton, system_dir = tmp_path / "data" / "machine", tmp_path / "usr"
     (system_dir / "bin").mkdir(parents=True)
 

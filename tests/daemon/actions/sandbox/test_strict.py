@@ -188,7 +188,7 @@ import runpy, sys, trio
 from pathlib import Path
 from coterie.actions.sandbox.isolation import destinations, rootless_overlay
 destinations._SYSTEM_MIRROR_FILES = ()
-rootless_overlay._DPKG_STATUS = Path("/nonexistent")  # copying the system directories takes a minute
+rootless_overlay.DPKG_STATUS = Path("/nonexistent")  # copying the system directories takes a minute
 trio.run(runpy.run_path(sys.argv[1])[sys.argv[2]], Path(sys.argv[3]))
 """
 AS_USER = ("unshare", "--map-user=1000", "--map-group=1000")

@@ -17,7 +17,12 @@ import trio
 
 from coterie.actions.runner.containers.engine import Engine, EngineClient, EngineFailed, NoEngine, decode_error
 from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
-from coterie.actions.sandbox.isolation.isolation import SLIRP_PROGRAM, Confinement, find_system_program
+from coterie.actions.sandbox.isolation.isolation import (
+    SLIRP_PROGRAM,
+    Confinement,
+    find_system_program,
+    format_ids_remedy,
+)
 from coterie.actions.sandbox.isolation.job_processes import (
     CannotStart,
     JobCommand,
@@ -70,15 +75,10 @@ def find_job_engine(confinement: Confinement, search_path: str) -> str:
         raise NoEngine(f"give Coterie's user access to {TUN_DEVICE}")
     if confinement.subordinate:
         return programs["podman"]
-    if os.geteuid() != 0:
-        raise NoEngine(
-            f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5)), or for the "
-            "system service, run `sudo coterie service install --containers`"
-        )
-    if confinement.network and confinement.slirp_program is None:
+    if os.geteuid() == 0 and confinement.network and confinement.slirp_program is None:
         command = format_package_command("nftables")
         raise NoEngine(f"give jobs a private network: `{command}`, and do not set `job_network: shared`")
-    raise NoEngine("use Linux 5.19 or later, with ext4, XFS or Btrfs for the system and the data directory")
+    raise NoEngine(format_ids_remedy())
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,7 @@ _NEVER_HIDDEN: Final = _PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a
 _HIDDEN_DIRS: Final = ("/home", "/root", "/run")
 _SYSTEM_DIRS: Final = ("/usr", "/etc", "/var", "/opt", "/srv", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
 """The directories that packages are installed into."""
+DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
 _PASSWD_FILE: Final = Path("/etc/passwd")
 _STATE_DIR: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
@@ -216,8 +217,8 @@ class Isolation:
     rejected: Mapping[Level, str] = field(default_factory=dict[Level, str])
     requested: RequestedLevel = "host"
     accepts_jobs: bool = True
-    network_remedy: str = ""
-    """How to give jobs the private network that `job_network: true` prefers, if they have none at `bwrap`."""
+    shortfalls: Mapping[str, str] = field(default_factory=dict[str, str])
+    """What jobs lack at `bwrap` on this machine, each with its remedy."""
 
     @property
     def level(self) -> Level:
@@ -256,13 +257,14 @@ class Isolation:
                 "jobs cannot install packages, have no container engine of their own, and share this machine's ports, "
                 f"because `bwrap` is not available: {self.rejected.get('bwrap')}"
             )
-        return "jobs have no private network, so they share this machine's ports" if self.network_remedy else ""
+        return "; ".join(self.shortfalls)
 
     @property
     def remedy(self) -> str:
         """A hint that explains how to fix `problem` or `loss`."""
         if not self.rejected:
-            return f"{self.network_remedy}{RESTART_ADVICE}. Or set `job_network: shared`" if self.loss else ""
+            remedies = "; ".join(self.shortfalls.values())
+            return f"{remedies}{RESTART_ADVICE}. Or accept that: `isolation: bwrap`" if self.loss else ""
         fallback = "have the permissions of the daemon's user: `isolation: host`"
         if self.confinement.requires_private_network:
             fallback = "share the host's network: `job_network: true`"
@@ -396,13 +398,33 @@ def _select_network_programs(settings: IsolationSettings, search_path: str) -> t
     return (slirp, nft) if slirp and nft else (None, None)
 
 
-def find_network_remedy(settings: IsolationSettings, confinement: Confinement, wanted: Confinement) -> str:
-    """Return `Isolation.network_remedy` for the `confinement` that works, which was derived from `wanted`."""
-    if settings.network is not True or confinement.level != "bwrap" or confinement.slirp_program:
-        return ""
-    if not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
-        return _TUN_HINT
-    return _FALLBACK_HINT if wanted.slirp_program else format_package_command(*NETWORK_PACKAGES)
+def find_shortfalls(settings: IsolationSettings, confinement: Confinement, wanted: Confinement) -> dict[str, str]:
+    """Return `Isolation.shortfalls` for the `confinement` that works, which was derived from `wanted`."""
+    shortfalls: dict[str, str] = {}
+    if confinement.level != "bwrap":
+        return shortfalls
+    if settings.network is True and not confinement.slirp_program:
+        remedy = _FALLBACK_HINT if wanted.slirp_program else format_package_command(*NETWORK_PACKAGES)
+        has_tun = os.access(TUN_DEVICE, os.R_OK | os.W_OK)
+        shortfalls["jobs have no private network, so they share this machine's ports"] = (
+            remedy if has_tun else _TUN_HINT
+        )
+    # Root's jobs keep the machine's IDs on its network, which is either chosen or already listed.
+    if not confinement.subordinate and (os.geteuid() != 0 or confinement.slirp_program):
+        shortfalls["jobs have no container engine of their own, and cannot act as other users"] = format_ids_remedy()
+    if os.geteuid() != 0 and not DPKG_STATUS.exists():
+        shortfalls["jobs cannot install packages, except in an image"] = "run `coterie image set ubuntu-latest`"
+    return shortfalls
+
+
+def format_ids_remedy() -> str:
+    """Return how to give jobs more than one user ID."""
+    if os.geteuid() == 0:
+        return "use Linux 5.19 or later, with ext4, XFS or Btrfs for the system and the data directory"
+    return (
+        f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5)), or for the "
+        "system service, run `sudo coterie service install --containers`"
+    )
 
 
 def find_system_program(name: str, search_path: str) -> str:

@@ -19,7 +19,7 @@ from coterie.actions.sandbox.isolation.isolation import (
     Level,
     NotConfined,
     ResourceLimits,
-    find_network_remedy,
+    find_shortfalls,
     format_slirp_hint,
     list_candidate_levels,
 )
@@ -60,8 +60,8 @@ async def find_isolation(
         return await probe_isolation(Isolation(candidate), supervisors, work_dir)
 
     def select(candidate: Confinement) -> Isolation:
-        remedy = find_network_remedy(settings, candidate, confinement)
-        return Isolation(candidate, rejected, settings.level, network_remedy=remedy)
+        shortfalls = find_shortfalls(settings, candidate, confinement)
+        return Isolation(candidate, rejected, settings.level, shortfalls=shortfalls)
 
     for level in list_candidate_levels(settings.level):
         best, *others = candidates = _list_candidates(replace(confinement if level == "bwrap" else plain, level=level))

@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from coterie.actions.sandbox.isolation.isolation import Isolation
+from coterie.actions.sandbox.isolation.isolation import DPKG_STATUS, Isolation
 from coterie.actions.sandbox.isolation.probe import probe_isolation
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.system.locations import get_default_data_dir
@@ -33,7 +33,6 @@ _EMPTY_FILES: Final = (
     *("/var/lib/dpkg/triggers/Lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"),
     *("/var/log/dpkg.log", "/var/log/alternatives.log", "/var/log/apt/term.log", "/var/log/apt/history.log"),
 )
-_DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
 _SHALLOW_DIRS: Final = ("/opt", "/var/tmp")
 """Directories whose content is not copied, because it can be large.
 
@@ -62,12 +61,12 @@ class RootlessOverlay:
     @property
     def remedy(self) -> str:
         """What to do if system directories are read-only at the level `bwrap`, followed by the reason."""
-        if os.geteuid() != 0 and not _DPKG_STATUS.exists():
+        if os.geteuid() != 0 and not DPKG_STATUS.exists():
             return "use Debian or Ubuntu (on other systems, an unprivileged user's jobs cannot change system files)"
         return self._remedy
 
     def applies_to(self, isolation: Isolation) -> bool:
-        return os.geteuid() != 0 and isolation.level == "bwrap" and _DPKG_STATUS.exists()
+        return os.geteuid() != 0 and isolation.level == "bwrap" and DPKG_STATUS.exists()
 
     async def apply_to(
         self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
@@ -122,7 +121,7 @@ async def _report_progress(write: Callable[[str], None]) -> None:
 def _compute_stamp() -> str:
     files = (Path(_CONFIG_DIR, name) for name in _WATCHED_SETTINGS)
     checksums = [zlib.crc32(file.read_bytes()) for file in files if os.access(file, os.R_OK)]
-    return f"{_DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION} {checksums}"
+    return f"{DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION} {checksums}"
 
 
 def _is_current(skeleton_dir: Path) -> bool:

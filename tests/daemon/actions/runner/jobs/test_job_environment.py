@@ -241,7 +241,7 @@ async def test_every_job_gets_the_overlay_and_reports_its_preparation(
 
     monkeypatch.setattr(rootless_overlay, "update_skeleton", fail_after_progress)
     monkeypatch.setattr(rootless_overlay, "PROGRESS_INTERVAL_S", 0.01)
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", tmp_path)
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", tmp_path)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert (await harness.run_steps("- run: sudo false || true")).status == "success", harness.log.text
     assert any(line.startswith("##[notice]Preparing the sandbox") for line in harness.log.lines)
@@ -265,7 +265,7 @@ async def test_a_cancelled_job_stops_waiting_for_the_overlay(
         finish.wait()
 
     monkeypatch.setattr(rootless_overlay, "update_skeleton", cancel_and_block)
-    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", tmp_path)
+    monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", tmp_path)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     workflow = make_single_job_workflow("- run: exit 1", job="timeout-minutes: 0.001" if times_out else "")
     try:
