@@ -7,6 +7,7 @@ import tempfile
 import warnings
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
@@ -219,6 +220,7 @@ def upload_tree(
     workflow: str = "",
     value_files: Collection[Path] = (),
     *,
+    event: str = "",
     is_long_lived: bool = False,
 ) -> str:
     """Archive and upload the tree at `root`, and return the name to use in the submission.
@@ -237,11 +239,10 @@ def upload_tree(
     for_older = is_long_lived or not status.get("accepts_packed_trees")
     # Only a tree without any plain files is recognized as one that needs git, and Git LFS files are always plain.
     for_older = for_older or (bool(workflow) and find_requirements(root, [workflow]).lfs_files)
+    may_limit = not is_long_lived and status.get("accepts_limited_history", False)
+    pack = partial(pack_for_run, value_files=value_files, event="" if is_long_lived else event, may_limit=may_limit)
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
-        excluded = (
-            pack_for_run(root, tar, [workflow], for_older, value_files) if workflow else pack_source(root, tar).skipped
-        )
-        for name in excluded:
+        for name in pack(root, tar, [workflow], for_older) if workflow else pack_source(root, tar).skipped:
             on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

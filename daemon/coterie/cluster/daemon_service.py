@@ -69,7 +69,7 @@ from coterie_protocols.resources import NO_RESOURCES
 from coterie_protocols.results import escape_cancel_reason
 from coterie_protocols.scheduling.claims.workers import is_for_workers, is_user_task
 from coterie_protocols.scheduling.runs.run import Run, RunStatus
-from coterie_protocols.sync.messages import PACKED_TREES_VERSION
+from coterie_protocols.sync.messages import LIMITED_HISTORY_VERSION, PACKED_TREES_VERSION
 
 CANDIDATES_SHOWN_MAX: Final = 5
 INVITE_VALID_S_MAX: Final = 366 * 24 * 3600.0
@@ -168,6 +168,7 @@ class DaemonService:
             pauses=tuple(view for _, view in list_pauses(replica)),
             to_upgrade=tuple(map(replica.members.get_name, replica.members.outdated)),
             accepts_packed_trees=not replica.members.find_older_than(PACKED_TREES_VERSION),
+            accepts_limited_history=not replica.members.find_older_than(LIMITED_HISTORY_VERSION),
             unsafe_members=describe_unsafe_members(replica) if any(replica.coterie.repositories) else "",
             old_runs=describe_pruning_blocker(replica) or "",
         )

@@ -400,6 +400,8 @@ class StatusView:
     """Whether this machine has had all events of another one at some time since the daemon started."""
     accepts_packed_trees: bool = False
     """Whether the releases of all members allow a source tree whose files are only in its Git pack."""
+    accepts_limited_history: bool = False
+    """Whether they allow one with only a part of its Git history."""
     schema: Literal["coterie.status/1"] = "coterie.status/1"
 
 

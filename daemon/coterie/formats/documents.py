@@ -78,6 +78,7 @@ class StatusDocument(TypedDict):
     voters_fix: NotRequired[str]
     is_synced: NotRequired[bool]
     accepts_packed_trees: NotRequired[bool]
+    accepts_limited_history: NotRequired[bool]
     schema: Literal["coterie.status/1"]
 
 

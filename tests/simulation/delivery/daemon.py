@@ -142,7 +142,7 @@ def replace_edges(mirrors: Mapping[str, Mirror], seed: int) -> Generator[None]:
     ) -> GitRepository:
         return await mirrors[owner.directory.parent.name].fetch(refspecs)
 
-    async def archive(workflows: CommitWorkflows, commit: str, ref: str, _workflow: str) -> Cid:
+    async def archive(workflows: CommitWorkflows, commit: str, ref: str, *_use: str) -> Cid:
         await trio.lowlevel.checkpoint()
         return workflows.starter.blobs.put(f"{ref} {commit}".encode())
 

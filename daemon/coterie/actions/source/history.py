@@ -29,13 +29,14 @@ COMMIT: Final = "commit"
 MODULES: Final = "modules/"
 REMOTE: Final = "remote"
 LIMITED: Final = "limited"
+TAGS: Final = "tags"
 UNPUSHED: Final = "unpushed"
 """Ref names under COTERIE_REFS. Older releases ignore the names that they do not know.
 
 - `files` is the work tree, including uncommitted changes.
 - `modules/N/` has the same refs for the Nth submodule, plus its `commit`, `refs/heads/` and `refs/tags/`.
 - `remote` is the newest commit that the remote has. A fetch can only deepen a history that reaches it.
-- `limited` exists if the history was cut at a depth above 1.
+- `limited` exists if the history was cut at a depth above 1, or if `tags` exists: all tags are included to that depth.
 - `unpushed` exists if the remote is not known to have the commit on its branch or tag.
 """
 LFS_PATHSPEC: Final = ":(attr:filter=lfs)"
@@ -80,9 +81,9 @@ class AppendedHistory:
     skipped: tuple[str, ...] = ()
 
 
-def is_small_and_unpublished(repository: Path) -> bool:
-    """Return whether a repository has no remote from which steps could fetch, and is cheap to include completely."""
-    if _get_origin_url(repository) or (repository / ".gitmodules").exists():  # the size excludes submodules
+def is_small(repository: Path) -> bool:
+    """Return whether a repository is cheap to include completely."""
+    if (repository / ".gitmodules").exists():  # the size excludes submodules
         return False
     counts = dict(line.split(": ", 1) for line in _query_git(repository, "count-objects", "--verbose").splitlines())
     return (int(counts.get("size", 0)) + int(counts.get("size-pack", 0))) * 1024 <= SMALL_REPOSITORY_BYTES
@@ -91,20 +92,20 @@ def is_small_and_unpublished(repository: Path) -> bool:
 def append_history(
     tar: Path,
     repository: Path,
-    full_history: bool,
+    depth: int,
     commit: str = "HEAD",
     ref: str | None = None,
     origin: str = "",
     add_extra: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
     value_files: Collection[str] = (),
     pushed_parents: Sequence[str] = (),
-    depth: int = 1,
+    tags: bool = False,
 ) -> AppendedHistory | None:
-    """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
+    """Append `depth` commits of the history of `commit`, and with `tags` of every tag, to its tree's tar file.
 
-    For a work tree, unpushed commits and uncommitted changes are included, except for changes to `value_files`.
-    For a bare repository, `depth` commits of history are included, and `pushed_parents`: those of a commit that the
-    remote does not have.
+    A `depth` of 0 means all of every branch and tag. For a work tree, unpushed commits and uncommitted changes are
+    included, except for changes to `value_files`. For a bare repository, `pushed_parents` are included: those of a
+    commit that the remote does not have.
 
     `ref` is the commit's branch or tag, or empty for none, and defaults to the one that is checked out. `origin` is the
     remote's URL and defaults to the repository's. `add_extra` can add more entries to the tar file; it receives the
@@ -120,11 +121,11 @@ def append_history(
     if not commit_id:
         if commit != "HEAD" or not branch:
             return None
-        _append(tar, HistoryFacts("", branch, origin or _get_origin_url(repository), {}, ()), None)
+        _append(tar, HistoryFacts("", branch, origin or get_origin_url(repository), {}, ()), None)
         return AppendedHistory(has_files=False)
     ref = (branch or _find_exact_tag(repository, commit_id)) if ref is None else ref
     # Any tag of the commit can become the ref of a simulated event.
-    refs = _list_branches_and_tags(repository) if full_history else _list_tags_at(repository, commit_id)
+    refs = _list_tags(repository, "" if tags else commit_id) if depth else _list_branches_and_tags(repository)
     if ref:
         refs[ref] = (
             _query_git(repository, "rev-parse", "--verify", "--quiet", ref)
@@ -145,15 +146,24 @@ def append_history(
             tree, ancestors = recorder.record_commit(repository, commit_id), []
             if pushed_parents:
                 refs[f"{COTERIE_REFS}{REMOTE}"], ancestors = pushed_parents[0], [commit_id, *pushed_parents]
-            if depth > 1:
-                rows = map(str.split, _run_git(repository, "rev-list", "--parents", commit_id, "--").splitlines())
-                levels = walk_levels({id_: ids for id_, *ids in rows}, {commit_id}, depth)
-                refs[f"{COTERIE_REFS}{LIMITED}"], ancestors = commit_id, [id_ for level in levels for id_ in level]
-        refs |= dict(_list_tree_refs(tree, COTERIE_REFS, full_history))
-        shallow = _pack_objects(tree, refs.values(), ancestors, full_history, recorder.environment, pack)
-        _append(tar, HistoryFacts(commit_id, ref, origin or _get_origin_url(repository), refs, shallow), pack)
+        if depth > 1 or (depth and tags):
+            ancestors += _list_recent_commits(tree, refs.values() if tags else (), depth)
+            refs |= {f"{COTERIE_REFS}{name}": commit_id for name in ((LIMITED, TAGS) if tags else (LIMITED,))}
+        refs |= dict(_list_tree_refs(tree, COTERIE_REFS, not depth))
+        shallow = _pack_objects(tree, refs.values(), ancestors, not depth, recorder.environment, pack)
+        _append(tar, HistoryFacts(commit_id, ref, origin or get_origin_url(repository), refs, shallow), pack)
         add_extra(tar, tree, recorder.environment)
     return AppendedHistory(True, tuple(recorder.skipped))
+
+
+def _list_recent_commits(tree: WorkTree, other_tips: Iterable[str], depth: int) -> Iterator[str]:
+    """Yield `depth` commits of the history of a tree, of each of its submodules, and of `other_tips`."""
+    for module in _walk_modules(tree):
+        stdin = "".join(f"{tip}\n" for tip in (module.commit, *(other_tips if module is tree else ())))
+        tips = _run_git(module.directory, "rev-list", "--no-walk", "--stdin", stdin=stdin).split()  # it peels tags
+        rows = map(str.split, _run_git(module.directory, "rev-list", "--parents", "--stdin", stdin=stdin).splitlines())
+        for level in walk_levels({id_: ids for id_, *ids in rows}, set(tips), depth):
+            yield from level
 
 
 def walk_levels(parents: Mapping[str, Sequence[str]], tips: set[str], depth: int) -> Iterator[set[str]]:
@@ -186,10 +196,10 @@ def _is_pushed(repository: Path, ref: str, commit: str) -> bool:
     return tracking_ref != ref and bool(_query_git(repository, "for-each-ref", f"--contains={commit}", tracking_ref))
 
 
-def _list_tags_at(repository: Path, commit: str) -> dict[str, str]:
-    output = _run_git(
-        repository, "for-each-ref", f"--points-at={commit}", "--format=%(refname) %(objectname)", "refs/tags"
-    )
+def _list_tags(repository: Path, commit: str) -> dict[str, str]:
+    """Return the tags of a commit, or all tags if `commit` is empty."""
+    options = ("--format=%(refname) %(objectname)", *([f"--points-at={commit}"] if commit else ()))
+    output = _run_git(repository, "for-each-ref", *options, "refs/tags")
     return dict(line.split(" ") for line in output.split("\n") if line)  # a name can contain Unicode line breaks
 
 
@@ -305,7 +315,7 @@ def _find_exact_tag(repository: Path, commit: str) -> str:
     return f"refs/tags/{tag}" if tag else ""
 
 
-def _get_origin_url(repository: Path) -> str:
+def get_origin_url(repository: Path) -> str:
     """Return the remote's URL without credentials."""
     url = _query_git(repository, "config", "--get", "remote.origin.url")
     if ssh_match := _SSH_URL.fullmatch(url):

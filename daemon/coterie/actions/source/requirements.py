@@ -6,7 +6,7 @@ action, fetches the rest from the remote.
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -15,6 +15,8 @@ from typing import Final
 
 from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.expressions import ExpressionError, find_contexts, interpolate, parse_expression
+from coterie_protocols.workflow.expressions.template import get_sole_expression
 from coterie_protocols.workflow.model import Step
 from coterie_protocols.workflow.planning.calls import LOCAL_PREFIXES
 from coterie_protocols.workflow.syntax.action_file import ActionFile, Composite, read_action_untrusted
@@ -26,6 +28,7 @@ LOCAL_FILES_MAX: Final = 500
 """The maximum number of local actions, and of called workflows, that are read."""
 CACHED_WORKFLOWS_MAX: Final = 64
 _CHECKOUT: Final = "actions/checkout"
+_EVENT_NAME: Final = re.compile(r"\bgithub\.event_name\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,23 +36,26 @@ class SourceRequirements:
     """What steps need in addition to the latest commit.
 
     `depth` is the most commits of history that a checkout asks for, or 0 for all, including all branches and tags.
-    `names_ref` is true if a checkout may select another commit. `plain_files` is true if a step uses an action as
-    `$/path`, or if the tree has a lockfile for actions. Both are read from the archive without git. `deepens` is true
-    if a script fetches more of the history itself.
+    `tags` is true if one asks for that much of every tag, and `names_ref` if one may select another commit.
+    `plain_files` is true if a step uses an action as `$/path`, or if the tree has a lockfile for actions. Both are read
+    from the archive without git. `deepens` is true if a script fetches more of the history itself.
     """
 
     depth: int = 1
+    tags: bool = False
     names_ref: bool = False
     lfs_files: bool = False
     plain_files: bool = False
     deepens: bool = False
 
-    @property
-    def needs_history(self) -> bool:
-        return self.depth != 1 or self.names_ref
+    def choose_depth(self, may_limit: bool) -> int:
+        """Return the depth to pack. Unless `may_limit`, that is either the latest commit or 0 for everything."""
+        # A checkout asks the remote for a named ref. One more commit covers the head and the base of a pull request.
+        depth = self.depth and self.depth + self.names_ref
+        return depth if may_limit or (depth == 1 and not self.tags) else 0
 
 
-def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirements:
+def find_requirements(root: Path, workflows: Iterable[str], event: str = "") -> SourceRequirements:
     """Return the requirements of the given workflow texts, and of the actions and workflows in `root` that they use."""
     steps = list(expand_local_actions(root, _iter_workflow_steps(root, workflows)))
     actions = [(read_reference(step.uses), step) for step in steps if step.uses]
@@ -58,9 +64,10 @@ def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirement
         for action, step in actions
         if isinstance(action, RepositoryAction) and action.key == _CHECKOUT
     ]
-    depths = [_read_depth(inputs) for inputs in checkouts]
+    depths = [_read_depth(inputs.get("fetch-depth", "1"), event) for inputs in checkouts]
     return SourceRequirements(
         depth=0 if 0 in depths else max(depths, default=1),
+        tags=any(inputs.get("fetch-tags", "false") != "false" for inputs in checkouts),
         names_ref=any(inputs.get("ref") for inputs in checkouts),
         lfs_files=any(inputs.get("lfs", "false") != "false" for inputs in checkouts),
         plain_files=has_action_lock(root) or any(isinstance(action, SelfAction) for action, _ in actions),
@@ -68,10 +75,13 @@ def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirement
     )
 
 
-def _read_depth(inputs: Mapping[str, str]) -> int:
-    """An expression may have any value, and tags can be anywhere in the history."""
-    depth = inputs.get("fetch-depth", "1")
-    return int(depth) if re.fullmatch("[0-9]{1,9}", depth) and inputs.get("fetch-tags", "false") == "false" else 0
+def _read_depth(text: str, event: str) -> int:
+    """An expression may have any value if it reads more than the name of a known `event`."""
+    with suppress(ExpressionError):
+        source = get_sole_expression(text)
+        if source and not find_contexts(parse_expression(_EVENT_NAME.sub("0", source) if event else source)):
+            text = interpolate(text, {"github": {"event_name": event}})
+    return int(text) if re.fullmatch("[0-9]{1,9}", text) else 0
 
 
 def may_deepen(steps: Iterable[Step]) -> bool:

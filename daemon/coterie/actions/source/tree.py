@@ -5,12 +5,13 @@ import stat
 import tarfile
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
 from coterie.actions.source.extraction import stays_inside
 from coterie.actions.source.git.git_command import query_git, run_git_if_repository
-from coterie.actions.source.history import append_history, is_small_and_unpublished
+from coterie.actions.source.history import append_history, get_origin_url, is_small
 from coterie.actions.source.plain_files import add_large_files, add_plain_files
 from coterie.actions.source.requirements import find_requirements
 from coterie.actions.source.value_files import EXCLUSION_REASON, find_value_files
@@ -39,24 +40,33 @@ class PackResult:
 
 
 def pack_for_run(
-    root: Path, out: Path, workflows: Collection[str], for_others: bool, value_files: Collection[Path] = ()
+    root: Path,
+    out: Path,
+    workflows: Collection[str],
+    for_others: bool,
+    value_files: Collection[Path] = (),
+    *,
+    event: str = "",
+    may_limit: bool = True,
 ) -> tuple[str, ...]:
     """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
     `workflows` has the texts of the run's workflows. Content that git has is normally stored only in the git pack. If
     `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
     form that release 0.1.0 reads. `value_files` and the default files of secrets and variables are included only as
-    they were committed. Raise UserError on failure.
+    they were committed. `may_limit` is false if a release before 0.5.0 may read it. Raise UserError on failure.
     """
-    required = find_requirements(root, workflows)
-    full_history = required.needs_history or is_small_and_unpublished(root)
-    excluded = find_value_files(root, value_files)
+    required, has_remote = find_requirements(root, workflows, event), bool(get_origin_url(root))
+    # Without a remote, steps can fetch only what is packed. A named ref may exist only in this clone.
+    depth = required.choose_depth(may_limit and has_remote and not required.names_ref)
+    depth = depth if has_remote or not is_small(root) else 0
+    append = partial(
+        append_history, out, root, depth, value_files=find_value_files(root, value_files), tags=required.tags
+    )
     if for_others or required.plain_files:
-        history = append_history(out, root, full_history, add_extra=add_plain_files, value_files=excluded)
-    elif required.lfs_files:
-        history = append_history(out, root, full_history, add_extra=add_large_files, value_files=excluded)
+        history = append(add_extra=add_plain_files)
     else:
-        history = append_history(out, root, full_history, value_files=excluded)
+        history = append(add_extra=add_large_files) if required.lfs_files else append()
     if history is None or not history.has_files:
         return pack_source(root, out, mode="a", value_files=value_files).skipped
     return history.skipped

@@ -199,7 +199,7 @@ def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str
     tar, tree = run.directory / "source.tar", Path(run.request.tree)
     tar.unlink(missing_ok=True)  # left by an earlier attempt
     value_files = [Path(name) for name in run.request.value_files]
-    for name in pack_for_run(tree, tar, submission.files.values(), for_others=False, value_files=value_files):
+    for name in pack_for_run(tree, tar, submission.files.values(), False, value_files, event=submission.event):
         on_warning(f"excluded from the source tree: {name}")
     return tar
 

@@ -119,7 +119,13 @@ def build_submission(
     if (is_locked or needs_source(workflow.plan, called.values())) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
         request["source"] = upload_tree(
-            client, root, print_message, workflow.text, value_files, is_long_lived=for_registration
+            client,
+            root,
+            print_message,
+            workflow.text,
+            value_files,
+            event=workflow.event,
+            is_long_lived=for_registration,
         )
     return request
 

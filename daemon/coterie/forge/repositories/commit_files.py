@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Sequence
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import structlog
@@ -10,7 +11,7 @@ import trio
 from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.actions.source.git.git_view import git_view
 from coterie.actions.source.history import append_history
-from coterie.actions.source.requirements import SourceRequirements, find_requirements
+from coterie.actions.source.requirements import find_requirements
 from coterie.actions.source.tree import pack_directory
 from coterie.forge.repositories.git import GitRepository
 from coterie_protocols.bounded_cache import BoundedCache
@@ -47,35 +48,30 @@ async def pack_commit(
     workflow: str = "",
     others: Iterable[str] = (),
     jobs_can_fetch: bool = False,
-) -> list[str]:
+    event: str = "",
+) -> list[tuple[str, str]]:
     """Write the tree of a commit on `ref` to the tar file `out`, like a checkout without filters.
 
-    It gets the history that the text `workflow` asks for. Unless `jobs_can_fetch` what they find missing, that is
-    either none or all. Return those of the `others` that ask for the same. Raise UserError on failure.
+    It gets the history that the text `workflow` asks for. Return the texts that ask for the same, including `others`,
+    each with `event`, or with "" for any event. Raise UserError on failure.
     """
+
+    def plan(text: str, event_name: str) -> tuple[int, bool, bool]:
+        required = find_requirements(tree, [text], event_name)
+        depth = required.choose_depth(jobs_can_fetch)
+        return depth, required.tags and depth > 0, required.deepens or (depth > 0 and required.depth > 1)
+
     with create_temporary_tree(out.parent, "commit-") as temp_dir:
-        tree = await check_out(repository, commit, temp_dir)
-        plans = await trio.to_thread.run_sync(
-            lambda: {
-                text: _plan_history(find_requirements(tree, [text]), jobs_can_fetch) for text in {workflow, *others}
-            }
-        )
-        depth, may_deepen = plans[workflow]
+        tree, uses = await check_out(repository, commit, temp_dir), product({workflow, *others}, {event, ""})
+        plans = await trio.to_thread.run_sync(lambda: {use: plan(*use) for use in uses})
+        depth, tags, may_deepen = chosen = plans[workflow, event]
         parents = await _list_parents_of_own_merge(repository, commit, ref) if may_deepen else []
         with git_view(repository.git_dir, await repository.read_origin_url()) as view:
             await trio.to_thread.run_sync(
-                partial(append_history, out, view, depth == 0, commit, ref, pushed_parents=parents, depth=depth)
+                partial(append_history, out, view, depth, commit, ref, pushed_parents=parents, tags=tags)
             )
         await trio.to_thread.run_sync(partial(pack_directory, tree, out, mode="a"))
-    return [text for text, plan in plans.items() if plan == plans[workflow]]
-
-
-def _plan_history(required: SourceRequirements, jobs_can_fetch: bool) -> tuple[int, bool]:
-    """Return the depth to pack, and whether a job may fetch more."""
-    if required.depth == 0 or (required.needs_history and not jobs_can_fetch):
-        return 0, required.deepens
-    # A checkout asks the remote for a named ref. One more commit covers the head and the base of a pull request.
-    return required.depth + required.names_ref, required.deepens or required.depth > 1
+    return [use for use in plans if plans[use] == chosen]
 
 
 async def _list_parents_of_own_merge(repository: GitRepository, commit: str, ref: str) -> list[str]:

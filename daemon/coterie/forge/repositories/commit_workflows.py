@@ -96,7 +96,7 @@ class CommitWorkflows:
     """None for a command, which reports a temporary failure instead of retrying."""
     _trees: dict[str, str] = field(default_factory=dict[str, str])
     _files: dict[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
-    _archives: dict[tuple[str, str, str], Cid] = field(default_factory=dict[tuple[str, str, str], Cid])
+    _archives: dict[tuple[str, ...], Cid] = field(default_factory=dict[tuple[str, ...], Cid])
 
     @property
     def repository(self) -> Repository:
@@ -191,7 +191,7 @@ class CommitWorkflows:
         files = await self.read_files(event.commit)
         if isinstance(error := _parse(path, files[path]), UserError):
             raise error.with_traceback(None)
-        source = await self._archive_commit(event.commit, event.ref, files[path])
+        source = await self._archive_commit(event.commit, event.ref, files[path], event.name)
         request = self.build_request(path, files, event)
         if earlier:
             number = self.get_next_number(request) + earlier
@@ -404,22 +404,23 @@ class CommitWorkflows:
             | optional.drop_empty()
         )
 
-    async def _archive_commit(self, commit: str, ref: str, workflow: str) -> Cid:
+    async def _archive_commit(self, commit: str, ref: str, workflow: str, event: str = "") -> Cid:
         """Return the CID of a blob with the commit's files, and the history that the text `workflow` asks for."""
-        node, blobs, cached = self.starter.node, self.starter.blobs, self._archives.get((commit, ref, workflow))
+        node, blobs, key = self.starter.node, self.starter.blobs, (commit, ref, workflow)
+        cached = self._archives.get((*key, event)) or self._archives.get((*key, ""))
         if cached is not None and blobs.touch(cached):
             return cached
         path, others = self.starter.staging_dir / f"{secrets.token_hex(8)}.tar", await self.read_files(commit)
         can_fetch = self.repository.mode == "added" and not node.members.find_older_than(LIMITED_HISTORY_VERSION)
         try:
-            served = await pack_commit(self.git, commit, ref, path, workflow, others.values(), can_fetch)
+            served = await pack_commit(self.git, commit, ref, path, workflow, others.values(), can_fetch, event)
             blob = await trio.to_thread.run_sync(blobs.put_file, path)
         except BlobTooLarge as error:  # a failed run shows no hint
             problem = error.message.replace(str(path), f"commit {commit[:7]}, with the history that was asked for,")
             raise UserError(f"{problem}; lower `fetch-depth`, {error.hint}") from None
         finally:
             path.unlink(missing_ok=True)
-        self._archives |= {(commit, ref, text): blob for text in served}
+        self._archives |= {(commit, ref, *use): blob for use in served}
         return blob
 
 

@@ -20,8 +20,8 @@ def make_workflow(step: str) -> str:
     ("step", "expected"),
     [
         (DEEP_CHECKOUT, HISTORY),
-        ("{uses: Actions/Checkout@v5, with: {Fetch-Tags: TRUE}}", HISTORY),
-        ("{uses: actions/checkout@v5, with: {fetch-depth: '${{ 1 && 10 }}'}}", HISTORY),
+        ("{uses: Actions/Checkout@v5, with: {Fetch-Tags: TRUE}}", SourceRequirements(tags=True)),
+        ("{uses: actions/checkout@v5, with: {fetch-depth: '${{ 1 && 10 }}'}}", SourceRequirements(depth=10)),
         ("{uses: actions/checkout@v5, with: {ref: main}}", SourceRequirements(names_ref=True)),
         ("{uses: actions/checkout@v5, with: {fetch-depth: 20}}", SourceRequirements(depth=20)),
         ("{uses: actions/checkout@v5, with: {fetch-depth: '1', fetch-tags: false, lfs: false}}", NOTHING),
@@ -61,3 +61,21 @@ def test_actions_are_found_in_any_yaml_style() -> None:
 )
 def test_only_expressions_read_the_token(script: str, expected: bool) -> None:
     assert may_read_token(make_workflow(f"run: {script}")) is expected
+
+
+@pytest.mark.parametrize(
+    ("expression", "depths"),
+    [
+        ("github.event_name == 'pull_request' && 2 || '0'", {"pull_request": 2, "push": 0, "": 0}),
+        ("github.event_name != 'release' && 3", {"push": 3, "release": 0, "": 0}),
+        ("github.event_name == 'push' && github.event.forced && '0' || 2", {"push": 0}),
+        ("github.event_name-x || 2", {"push": 0}),
+        ("inputs.depth || 2", {"push": 0}),
+        ("hashFiles('a') && '0' || 2", {"push": 0}),
+    ],
+)
+def test_a_depth_is_evaluated_if_it_depends_only_on_a_known_event(
+    tmp_path: Path, expression: str, depths: dict
+) -> None:
+    workflow = make_workflow(DEEP_CHECKOUT.replace(": 0", f': "${{{{ {expression} }}}}"'))
+    assert {event: find_requirements(tmp_path, [workflow], event).depth for event in depths} == depths

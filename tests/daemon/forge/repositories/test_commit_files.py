@@ -204,3 +204,13 @@ async def test_all_history_is_packed_if_jobs_cannot_fetch(
     repository = await open_repository(work.directory)
     await pack_commit(repository, commits[2], "refs/heads/main", archive, make_workflow(inputs), (), jobs_can_fetch)
     assert read_history(archive).shallow == (() if boundary is None else (commits[boundary],))
+
+
+async def test_an_archive_serves_other_events_only_if_they_ask_for_the_same(tmp_path: Path) -> None:
+    work, archive = WorkTree.create(tmp_path / "app"), tmp_path / "source.tar"
+    commits = [work.commit({"a": str(number)}) for number in range(3)]
+    varying = make_workflow("""fetch-depth: "${{ github.event_name == 'push' && 2 || '0' }}\"""")
+    fixed, repository = make_workflow("fetch-depth: 2"), await open_repository(work.directory)
+    served = await pack_commit(repository, commits[2], "refs/heads/main", archive, varying, [fixed], True, "push")
+    assert read_history(archive).shallow == (commits[1],)
+    assert set(served) == {(varying, "push"), (fixed, "push"), (fixed, "")}

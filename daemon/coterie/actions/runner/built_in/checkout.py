@@ -191,7 +191,7 @@ async def _export_mirror(call: ActionCall, mirror: Path, url: str, ref: str) -> 
 def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: bool) -> None:
     with git_view(mirror) as view:
         name, commit = find_ref(view, ref)
-        append_history(archive, view, full_history, commit, name, url)
+        append_history(archive, view, 0 if full_history else 1, commit, name, url)
 
 
 def _get_checkout_dir(call: ActionCall) -> str:

@@ -197,7 +197,7 @@ def test_source_archive_excludes_credentials_config_and_hooks(harness: CheckoutH
     (harness.root / ".git" / "hooks" / "pre-commit").write_text("pa55word")
     tar = tmp_path / "source.tar"
     pack_source(harness.root, tar)
-    append_history(tar, harness.root, full_history=True)
+    append_history(tar, harness.root, 0)
     content = tar.read_bytes()
     assert b"https://example.org/me/it.git" in content
     assert b"pa55word" not in content
@@ -213,7 +213,7 @@ def test_repository_subdirectory_has_no_history(harness: CheckoutHarness, tmp_pa
     (harness.root / "sub").mkdir()
     (harness.root / "sub" / "x").write_text("")
     pack_source(harness.root / "sub", tmp_path / "sub.tar")
-    assert not append_history(tmp_path / "sub.tar", harness.root / "sub", full_history=False)
+    assert not append_history(tmp_path / "sub.tar", harness.root / "sub", 1)
 
 
 SSH = """#!/bin/sh

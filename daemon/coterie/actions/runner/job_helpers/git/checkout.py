@@ -45,7 +45,7 @@ from coterie.actions.runner.job_helpers.git.submitted_source import (
     write_files,
 )
 from coterie.actions.source.extraction import is_pack_only, read_history, unpack_source
-from coterie.actions.source.history import COTERIE_REFS, FILES, LIMITED, REMOTE, HistoryFacts
+from coterie.actions.source.history import COTERIE_REFS, FILES, LIMITED, REMOTE, TAGS, HistoryFacts
 from coterie.actions.source.work_tree import parse_gitlinks
 from coterie.formats.humanize import format_count
 from coterie_protocols.errors import BadMessage, UserError
@@ -239,7 +239,8 @@ def _check_out_submitted(archive: Path, dest: Path, facts: HistoryFacts, options
         create_origin(git, commit, {**facts.refs, **unpushed}, facts.shallow)
     newest_pushed = refs.get(REMOTE, facts.commit)
     if LIMITED in refs:
-        if options.tags or not options.depth or is_cut_above(git, commit, facts.shallow, options.depth):
+        lacks_tags = options.tags and TAGS not in refs
+        if lacks_tags or not options.depth or is_cut_above(git, commit, facts.shallow, options.depth):
             tip = newest_pushed if commit == facts.commit else commit
             _fetch_missing_history(git, tip if facts.origin else "", options)
     elif options.own and (options.depth != 1 or options.tags) and newest_pushed in facts.shallow:
