@@ -42,7 +42,7 @@ RELEASE_LABEL: Final = "coterie-0.3"
 EXPANSION_LABEL: Final = "coterie-0.4"
 """The label of placeholders whose replacements release 0.3.0 would write without RELEASE_LABEL. It is implicit too."""
 IMAGE_PLANNING_LABEL: Final = "coterie-0.5"
-"""The label of placeholders whose replacements release 0.4.0 would write without their images. It is implicit too."""
+"""The label of tasks that release 0.4.0 would expand without images, or run without a secret. It is implicit too."""
 IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL})
 IMAGE_LABEL_PREFIX: Final = "coterie-image-"
 """With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""

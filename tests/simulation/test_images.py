@@ -8,7 +8,7 @@ from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import IMAGE_LABEL_PREFIX
 from coterie_protocols.sync.messages import IMAGES_VERSION
 from coterie_protocols.workflow.model import RunOptions
-from coterie_protocols.workflow.planning.job_images import reserve_for_images
+from coterie_protocols.workflow.planning.job_images import reserve_for_options
 from simulation.faults import Pause
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -26,7 +26,7 @@ def test_jobs_wait_for_a_machine_that_has_their_image(seed: int) -> None:
         Member("current", labels=frozenset({"ubuntu", f"{IMAGE_LABEL_PREFIX}2"})),
     ]
     tasks = tuple(
-        reserve_for_images(
+        reserve_for_options(
             TaskSpec(f"{id_}-{number}", f"{id_}-{number}", (), ("ubuntu",)), RunOptions(images={"ubuntu": id_})
         )
         for id_ in "12"

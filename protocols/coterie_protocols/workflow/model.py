@@ -241,7 +241,8 @@ class RunOptions:
     `skips_other_platforms`, a job is skipped if it has a Windows or macOS label that is not in `offered_labels`.
     `has_rules_v3` is false if a member that predates version 3 of the rules may take part in the run. If
     `name_style` is the type of a forge, each task has the name that this forge gives to its job. `images` has the
-    ID of the image in which the jobs with a label run.
+    ID of the image in which the jobs with a label run. `has_pattern_secrets` is true if the run gets a shared secret
+    through a pattern of repositories.
     """
 
     matrix: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
@@ -251,6 +252,7 @@ class RunOptions:
     has_rules_v3: bool = False
     name_style: str = ""
     images: Mapping[str, str] = field(default_factory=dict[str, str])
+    has_pattern_secrets: bool = False
 
 
 DEFAULT_OPTIONS: Final = RunOptions()

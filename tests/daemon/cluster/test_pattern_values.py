@@ -16,13 +16,16 @@ from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.views import EnvironmentView
 from coterie.forge.sync.renames import list_rename_problems
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import IMAGE_PLANNING_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.sync.messages import PATTERNS_VERSION, VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.planning.task_specs import build_matrix_tasks
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, NEWCOMER, PUSH, SUBMITTER, WORKER, Member, Team
+from protocols.builders import key
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -181,6 +184,21 @@ async def test_an_older_machine_prevents_new_patterns_and_is_named(tmp_path: Pat
         await set_secret(admin, True, ALL, "rotated")
         assert "patterns" in (await admin.shared.set_environment(MAIN)).warnings[-1]
         assert sum("patterns" in value for value in run_checks(admin, "older members")) == 2
+        await record(admin, APP)
+        await admin.shared.set_environment(replace(MAIN, approvers=(key(NEWCOMER).peer_id,)))
+        with pytest.raises(UserError, match="a pattern's secret, but these approvers have an older release"):
+            await push(admin)
+
+
+@pytest.mark.parametrize("placement", ["job", "run"])
+async def test_only_runs_with_a_patterns_secret_are_kept_from_older_machines(tmp_path: Path, placement: str) -> None:
+    async with start_admin(tmp_path) as admin:
+        for scope in (ALL, APP.name):
+            await set_secret(admin, True, scope, "value")
+            run_id = await admin.submit(replace(PUSH, placement=placement))
+            plan, submitted = admin.read_plan(run_id), admin.shared.node.runs.get(run_id).submission.op.tasks
+            for task in (*submitted, *build_matrix_tasks(plan.plan.jobs, plan.options)):
+                assert task.labels.count(IMAGE_PLANNING_LABEL) == (scope == ALL)
 
 
 async def test_what_an_older_release_stored_under_a_pattern_stays_inactive(tmp_path: Path) -> None:

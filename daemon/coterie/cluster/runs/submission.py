@@ -325,6 +325,7 @@ def plan_submission(
     request = replace(request, git=request.git.with_restricted_environments(restricted))
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
+        options = replace(options, has_pattern_secrets=run_values.has_pattern_secrets)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
         submission = _pin_images(restrict_environments(submission, authority), replica)
         gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
@@ -351,19 +352,20 @@ def plan_submission(
 def _pin_images(submission: Submission, replica: ReplicaQueries) -> Submission:
     """Give a run the current images. Raise UserError if an older release could approve one of its jobs.
 
-    An approver writes the tasks that replace a gate, and an older one would not require their images.
+    An approver writes the tasks that replace a gate, and an older one would not reserve them.
     """
     submission = pin_images(submission, read_image_record(replica.coterie.get_notes(IMAGES_TOPIC)).labels)
     members, approvers = replica.members, set[PeerId]().union(*submission.approvers.values())
-    if submission.options.images and approvers:
+    if (submission.options.images or submission.options.has_pattern_secrets) and approvers:
         has_people = any(approver not in members for approver in split_approvers(list(approvers))[0])
         older = members.find_older_than(IMAGES_VERSION)
         if names := [
             members.get_name(peer) for peer in older if peer in approvers or (has_people and members.may_vouch(peer))
         ]:
+            need, command = ("an image", "image") if submission.options.images else ("a pattern's secret", "secret")
             raise UserError(
-                f"the run uses an image, but these approvers have an older release: {', '.join(sorted(names))}",
-                "upgrade them, or remove the image: coterie image list",
+                f"the run uses {need}, but these approvers have an older release: {', '.join(sorted(names))}",
+                f"upgrade them, or remove the {command}: coterie {command} list",
             )
     return submission
 

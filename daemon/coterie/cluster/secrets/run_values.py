@@ -54,6 +54,7 @@ class RunValues:
     rules: Rules = field(default_factory=dict[str, EnvironmentRules])
     denied: Mapping[str, str] = field(default_factory=dict[str, str])
     shared_secrets: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+    has_pattern_secrets: bool = False
 
 
 def resolve_run_values(
@@ -98,6 +99,7 @@ def resolve_run_values(
             environment: tuple(sorted(record.name for record in shared_secrets if record.environment == environment))
             for environment in sorted({record.environment for record in shared_secrets})
         },
+        any(record.pattern for record in shared_secrets),
     )
 
 

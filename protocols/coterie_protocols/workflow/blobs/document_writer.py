@@ -60,6 +60,7 @@ def _serialize_options(options: RunOptions) -> JsonObject:
         "current_rules": options.has_rules_v3,
         **({"name_style": options.name_style} if options.name_style else {}),
         **({"images": _serialize_string_map(options.images)} if options.images else {}),
+        **({"pattern_secrets": True} if options.has_pattern_secrets else {}),
     }
 
 

@@ -40,14 +40,14 @@ def require_images(task: "TaskSpec", ids: Iterable[str]) -> "TaskSpec":
     return replace(task, labels=(*task.labels, *labels)) if labels else task
 
 
-def reserve_for_images(task: "TaskSpec", options: RunOptions) -> "TaskSpec":
-    """Add the labels that keep a job from machines without its image, and a placeholder from older releases.
+def reserve_for_options(task: "TaskSpec", options: RunOptions) -> "TaskSpec":
+    """Add the labels that keep a job from machines without its image, and a task from older releases.
 
-    An older release would replace the placeholder by tasks that do not require their images.
+    An older release would replace a placeholder by tasks that do not require their images, and would run a job without
+    the secrets of patterns.
     """
     from coterie_protocols.scheduling.authority.approval import get_gate
 
-    if not task.deferred:
-        return require_images(task, list_job_images(task.labels, options))
-    is_reserved = task.is_expandable and get_gate(task) is None
+    task = task if task.deferred else require_images(task, list_job_images(task.labels, options))
+    is_reserved = (options.has_pattern_secrets or (task.deferred and task.is_expandable)) and get_gate(task) is None
     return replace(task, labels=(*task.labels, IMAGE_PLANNING_LABEL)) if is_reserved else task

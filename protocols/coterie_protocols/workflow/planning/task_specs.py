@@ -36,7 +36,7 @@ from coterie_protocols.workflow.planning.job_images import (
     has_unknown_labels,
     list_job_images,
     require_images,
-    reserve_for_images,
+    reserve_for_options,
 )
 from coterie_protocols.workflow.planning.job_names import format_job_name
 from coterie_protocols.workflow.planning.matrix_jobs import DEFERRED
@@ -86,7 +86,7 @@ def build_task_specs(
             jobs = tuple(job for job in plan.jobs if will_run(job, options))
             task = _build_whole_run_task(replace(plan, jobs=jobs))
             images = options.images.values() if has_unknown_labels(plan) else list_job_images(task.labels, options)
-            task = require_images(task, images)
+            task = require_images(reserve_for_options(task, replace(options, images={})), images)
             needs_current_release = not options.has_rules_v3 and _find_affected_jobs(plan, options)
             return (_require_current_release(task) if needs_current_release else task,)
         case _:
@@ -133,7 +133,8 @@ def build_matrix_tasks(
 
 
 def _complete_tasks(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:
-    return _limit_names([reserve_for_images(task, options) for task in tasks] if options.images else tasks, options)
+    is_reserved = options.images or options.has_pattern_secrets
+    return _limit_names([reserve_for_options(task, options) for task in tasks] if is_reserved else tasks, options)
 
 
 def _limit_names(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:
