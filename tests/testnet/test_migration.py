@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app.init_and_join import init_coterie
+from daemon.features.migration.test_plan import read_recipes
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.rules import ACTIONS_APP_ID
 from support.fake_forge.server import serve_forge
@@ -218,3 +219,30 @@ def test_plan_shadow_move_and_undo(
         moved = migrate("--move", "--yes", "-w", "release.yml")
         assert [item["file"] for item in moved["workflows"] if item["mode"] == "moved"] == ["release.yml"]
         assert [note.partition(",")[0] for note in moved["notes"]] == ["the forge has unfinished runs of release.yml"]
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+def test_linux_jobs_move_from_gitea_once_the_others_have_their_own_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Gitea has no runner, so the checks that it reports itself stay pending."""
+    daemon, (whole, (original, copy), _) = DaemonProcess(tmp_path / "one", settings=SETTINGS), read_recipes()
+    linux, *others = (f"CI / test ({name}-latest) (push)" for name in ("ubuntu", "windows", "macos"))
+    init_coterie(daemon.data_dir, "team")
+    with serve_gitea(has_actions=True) as gitea, kill_on_exit(daemon):
+        work, url = gitea.create_repository("app", tmp_path / "app"), f"{gitea.url}/acme/app"
+        first = push(work, {f"{WORKFLOWS}/ci.yml": whole})
+        wait_for_value(lambda: gitea.get_statuses("acme/app", first), dict.fromkeys((linux, *others), "pending"))
+        rule = {"rule_name": "main", "enable_push": True, "enable_status_check": True}
+        gitea.request("POST", f"{API}/branch_protections", {**rule, "status_check_contexts": [linux, *others]})
+        monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
+        daemon.start().wait_until_ready()
+        assert "other-platforms.md" in run(daemon, "repository", "migrate", url)
+
+        files = {"ci.yml": original.replace("make test", "test -e a"), "platforms.yml": copy}
+        push(work, {f"{WORKFLOWS}/{name}": text for name, text in files.items()})
+        moved = json.loads(run(daemon, "repository", "migrate", url, "--move", "--yes", "--json"))
+        assert moved["chosen"] == ["ci.yml"], moved["workflows"]
+        head, expected = push(work, {"a": "1"}), {linux: "success", **dict.fromkeys(others, "pending")}
+        wait_for_value(lambda: {name: gitea.get_statuses("acme/app", head).get(name) for name in expected}, expected)
