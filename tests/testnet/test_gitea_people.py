@@ -125,16 +125,23 @@ async def test_permissions_for_many_repositories_agree_with_those_for_each(
         async with harness.start():
             ids = [(await harness.service.add(f"{gitea.url}/acme/{name}", "", "", None)).id for name in names]
             host = (await harness.service.find_access(ids[0])).host
-            for login, expected, lookups in (
-                ("bob", "write write write none none read", 3),
-                ("reader", "read read read write none read", 6),
-                ("stranger", "none none none none read read", 3),
-                ("root", "write write write write write write", 6),
-                ("banned", "none none none none none none", 5),
+            for is_site_admin, login, expected, lookups in (
+                (True, "bob", "write write write none none read", 3),
+                (True, "reader", "read read read write none read", 3),
+                (True, "stranger", "none none none none read read", 2),
+                (True, "root", "write write write write write write", 1),
+                (True, "banned", "none none none none none none", 5),
+                (False, "bob", "write write write none none read", 3),
+                (False, "reader", "read read read write none read", 6),
+                (False, "stranger", "none none none none read read", 3),
             ):
-                person = parse_person(host, gitea.request("GET", f"/users/{login}"))
+                gitea.request(
+                    "PATCH", f"/admin/users/{ADMIN}", {"login_name": ADMIN, "admin": is_site_admin}, user="root"
+                )
+                person = parse_person(host, gitea.request("GET", f"/users/{login}", user="root"))
+                before = gitea.log.read_text().count(f"/{login}/permission")
                 viewer = await PermissionCache(harness.peer.node, harness.people).fetch_viewer(person)
-                assert gitea.log.read_text().count(f"/{login}/permission") <= lookups
+                assert gitea.log.read_text().count(f"/{login}/permission") - before <= lookups, login
                 found = [
                     "write" if id_ in viewer.writable else "read" if id_ in viewer.readable else "none" for id_ in ids
                 ]

@@ -9,7 +9,7 @@ from typing import Final
 
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.discovery.rest_source import RestSource
-from coterie.forge.permissions import Permission, list_writing_teams
+from coterie.forge.permissions import Permission, fetch_profile, list_writing_teams
 from coterie.forge.repositories.forge_queries import Document, build_status_queries, supports_batches
 from coterie_protocols.clock.people import Person
 
@@ -30,7 +30,7 @@ _ROLES: Final[Mapping[str, Permission]] = {
 async def estimate_permissions(api: GitHubApi, names_by_id: Mapping[str, str], person: Person) -> dict[str, Permission]:
     """Return the estimates that the forge's lists allow, by the forge's IDs. Raise ApiError on failure."""
     if api.host.dialect.has_unit_teams:
-        return await _estimate_from_teams(api, names_by_id, person)
+        return await _estimate_on_gitea(api, names_by_id, person)
     estimates = dict[str, Permission]()
     for query in build_status_queries(api, names_by_id) if supports_batches(api) else ():
         text = f"query($login: String!, {query.declarations}) {{ {query.select(_COLLABORATOR)} }}"
@@ -44,18 +44,31 @@ async def estimate_permissions(api: GitHubApi, names_by_id: Mapping[str, str], p
     return estimates
 
 
-async def _estimate_from_teams(api: GitHubApi, names_by_id: Mapping[str, str], person: Person) -> dict[str, Permission]:
-    """Gitea lists the repositories to which a person was given access, but says which access only for a team."""
-    owner, writable = next(iter(names_by_id.values())).partition("/")[0], set[str]()
-    for path in await list_writing_teams(api, owner, person):
-        writable.update(await api.list_all(f"{path}/repos", _read_id))
-    estimates: dict[str, Permission] = dict.fromkeys(writable, "write")
-    if others := names_by_id.keys() - writable:
-        path, params, _ = await RestSource(api, owner).find_endpoint()
+async def _estimate_on_gitea(api: GitHubApi, names_by_id: Mapping[str, str], person: Person) -> dict[str, Permission]:
+    """A site's administrator can list repositories as the person, with their permissions.
+
+    Others see to which repositories a person was given access, but not which access. That is certain only for a team
+    that can write, because a reader may also be a collaborator who can write.
+    """
+    owner, sudo = next(iter(names_by_id.values())).partition("/")[0], {"sudo": person.login}
+    path, params, _ = await RestSource(api, owner).find_endpoint()
+    params = {**params, "sort": "id"}  # a push must not move a repository to a page that has been read
+    if str((await fetch_profile(api, "/user", sudo)).get("id")) == person.id:
+        listed = dict(await api.list_all(path, _read_access, "data", params | sudo))
+        return {id_: listed.get(id_, "none") for id_ in names_by_id}
+    estimates = dict[str, Permission]()
+    for team in await list_writing_teams(api, owner, person):
+        estimates |= dict.fromkeys(await api.list_all(f"{team}/repos", _read_id), "write")
+    if others := names_by_id.keys() - estimates.keys():
         public = await api.list_all(path, _read_id, "data", {**params, "is_private": "false"})
         given = await api.list_all(path, _read_id, "data", {"uid": person.id})
         estimates |= {id_: "read" if id_ in public else "none" for id_ in others.difference(given)}
     return estimates
+
+
+def _read_access(repository: Document) -> tuple[str, Permission]:
+    access = repository["permissions"]
+    return _read_id(repository), "write" if access["push"] else "read" if access["pull"] else "none"
 
 
 def _read_id(repository: Document) -> str:

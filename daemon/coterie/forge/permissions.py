@@ -75,11 +75,11 @@ async def find_command_obstacles(api: GitHubApi, full_name: str) -> list[str]:
 
 async def _is_blocked(api: GitHubApi, person: Person) -> bool:
     """Return whether the token can tell that an account is disabled. Such an account keeps its permissions."""
-    profile = {} if api.host.web == GITHUB else await _fetch_profile(api, f"/users/{person.login}")
+    profile = {} if api.host.web == GITHUB else await fetch_profile(api, f"/users/{person.login}")
     if profile.get("prohibit_login") is True or profile.get("suspended_at"):
         return True
     # Gitea and Forgejo show every other account as inactive, except to the site's administrators.
-    return profile.get("active") is False and (await _fetch_profile(api, "/user")).get("is_admin") is True
+    return profile.get("active") is False and (await fetch_profile(api, "/user")).get("is_admin") is True
 
 
 async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
@@ -87,7 +87,7 @@ async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
 
     Their search omits bots. It also omits private profiles, and most accounts if the token's account is restricted.
     """
-    profile = {} if api.host.dialect.marks_bots else await _fetch_profile(api, f"/users/{person.login}")
+    profile = {} if api.host.dialect.marks_bots else await fetch_profile(api, f"/users/{person.login}")
     if profile.get("visibility") not in ("public", "limited"):
         return False
     if (await api.get("/users/search", {"uid": person.id})).json_object().get("data"):
@@ -95,15 +95,14 @@ async def is_gitea_bot(api: GitHubApi, person: Person) -> bool:
     return (await api.get("/user")).json_object().get("restricted") is False
 
 
-async def _fetch_profile(api: GitHubApi, path: str) -> Mapping[str, Any]:
+async def fetch_profile(api: GitHubApi, path: str, params: Mapping[str, str] | None = None) -> Mapping[str, Any]:
     """Return an empty profile if the token cannot read it."""
     try:
-        response = await _find(api, path)
+        return (await api.get(path, params)).json_object()
     except ApiError as error:
         if not is_denied(error):  # the token may lack the scope `read:user`
             raise
         return {}
-    return {} if response is None else response.json_object()
 
 
 class _UnitTeam(NamedTuple):
