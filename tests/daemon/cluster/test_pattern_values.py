@@ -195,7 +195,9 @@ async def test_only_runs_with_a_patterns_secret_are_kept_from_older_machines(tmp
     async with start_admin(tmp_path) as admin:
         for scope in (ALL, APP.name):
             await set_secret(admin, True, scope, "value")
-            run_id = await admin.submit(replace(PUSH, placement=placement))
+            run_id = await admin.submit(
+                replace(PUSH, placement=placement), replace(APP.build_provenance(), is_fetched=True)
+            )
             plan, submitted = admin.read_plan(run_id), admin.shared.node.runs.get(run_id).submission.op.tasks
             for task in (*submitted, *build_matrix_tasks(plan.plan.jobs, plan.options)):
                 assert task.labels.count(IMAGE_PLANNING_LABEL) == (scope == ALL)
@@ -236,7 +238,7 @@ async def test_commands_see_the_patterns_that_runs_get(tmp_path: Path) -> None:
         )
         for scope in (APP.name, WEB, ALL, ""):
             await set_secret(admin, True, scope, "value")
-        views = admin.shared.add_matches(admin.shared.list_values("secret"))
+        views = map(admin.shared.add_matches, admin.shared.list_values("secret"))
         documents = [{"repository": view.repository, "matches": view.matches} for view in views]
         for repository, scopes in ((APP, ["", ALL, WEB, APP.name]), (public, [""])):
             assert [item["repository"] for item in filter_by_repository(documents, (repository.name,))] == scopes

@@ -35,7 +35,9 @@ def add_value_routes(
     async def list_() -> ValuesView:
         """List the secrets or variables that are stored on this machine, followed by the shared ones."""
         shared = sharing.list_values(kind) if sharing else ()
-        return ValuesView(_add_matches(sharing, *daemon.get_value_store(plural).list(), *shared))
+        return ValuesView(
+            tuple(_add_matches(sharing, view) for view in (*daemon.get_value_store(plural).list(), *shared))
+        )
 
     @routes.put(path + "/{name}", name=f"set {plural}", tags=[plural])
     async def set_(name: str, body: ValueBody) -> ValueView:
@@ -47,12 +49,12 @@ def add_value_routes(
             view = await _require(sharing).set_value(kind, *scope, body.value, body.public)
         else:
             view = daemon.get_value_store(plural).set(name, body.environment, body.value, body.repository, body.public)
-        return _add_matches(sharing, view)[0]
+        return _add_matches(sharing, view)
 
     @routes.post(path + "/{name}/share", name=f"share {plural}", tags=[plural])
     async def share(name: str, environment: str = "", repository: str = "") -> ValueView:
         """Turn a secret or variable that is stored on this machine into a shared one."""
-        return _add_matches(sharing, await _require(sharing).share_value(kind, repository, environment, name))[0]
+        return _add_matches(sharing, await _require(sharing).share_value(kind, repository, environment, name))
 
     @routes.delete(path + "/{name}", name=f"remove {plural}", tags=[plural])
     async def remove(name: str, environment: str = "", repository: str = "", shared: bool | None = None) -> ValuesView:
@@ -71,7 +73,7 @@ def add_environment_routes(
     async def environments() -> EnvironmentsView:
         """List the environments that have protection rules on this machine, followed by those with shared rules."""
         shared = sharing.list_environments() if sharing else ()
-        return EnvironmentsView(_add_matches(sharing, *daemon.environments.list(), *shared))
+        return EnvironmentsView(tuple(_add_matches(sharing, view) for view in (*daemon.environments.list(), *shared)))
 
     @routes.put("/v1/environments/{name}")
     async def set_environment(name: str, body: EnvironmentBody) -> EnvironmentView:
@@ -86,15 +88,15 @@ def add_environment_routes(
             names_people = not body.repository and any(map(name_forge_approver, approvers))
             is_shared = names_people or sharing.should_share_rules(body.repository, name)
         if is_shared:
-            return _add_matches(sharing, await _require(sharing).set_environment(environment))[0]
+            return _add_matches(sharing, await _require(sharing).set_environment(environment))
         if sharing is not None:
             sharing.require_local_rules_allowed(body.repository, name, environment)
-        return _add_matches(sharing, daemon.environments.set(environment))[0]
+        return _add_matches(sharing, daemon.environments.set(environment))
 
     @routes.post("/v1/environments/{name}/share")
     async def share_environment(name: str, repository: str = "") -> EnvironmentView:
         """Turn the rules that are stored on this machine into shared ones."""
-        return _add_matches(sharing, await _require(sharing).share_environment(repository, name))[0]
+        return _add_matches(sharing, await _require(sharing).share_environment(repository, name))
 
     @routes.delete("/v1/environments/{name}")
     async def remove_environment(name: str, repository: str = "", shared: bool | None = None) -> EnvironmentsView:
@@ -133,8 +135,8 @@ def _selects_shared(
     return sharing.has(kind, repository, environment, name) or sharing.is_shared_by_default(repository)
 
 
-def _add_matches(sharing: SharedValueService | None, *views: ScopedView) -> tuple[ScopedView, ...]:
-    return sharing.add_matches(views) if sharing else views
+def _add_matches(sharing: SharedValueService | None, view: ScopedView) -> ScopedView:
+    return sharing.add_matches(view) if sharing else view
 
 
 def _require(sharing: SharedValueService | None) -> SharedValueService:

@@ -2,8 +2,9 @@
 
 import os
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from coterie.cli.options import parse_repository_option
 from coterie.cli.render.output import print_message
@@ -18,24 +19,26 @@ from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, ra
 
 REGISTRATIONS_SHOWN_MAX = 5
 
+T = TypeVar("T")
 
-def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
-    """Return the environments that have local or shared rules."""
+
+def _list_if_supported(fetch: Callable[[], list[T]]) -> list[T]:
+    """Return nothing if an older daemon lacks the route."""
     try:
-        return list(client.environments()["environments"])
-    except RequestRejected as error:
-        if error.problem.get("status") == HTTP_NOT_FOUND:
-            return []  # Older daemons do not support environment rules.
-        raise
-
-
-def _list_repositories(client: Client) -> list[RepositoryDocument]:
-    try:
-        return client.repositories()["repositories"]
+        return fetch()
     except RequestRejected as error:
         if error.problem.get("status") == HTTP_NOT_FOUND:
             return []
         raise
+
+
+def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
+    """Return the environments that have local or shared rules."""
+    return _list_if_supported(lambda: client.environments()["environments"])
+
+
+def _list_repositories(client: Client) -> list[RepositoryDocument]:
+    return _list_if_supported(lambda: client.repositories()["repositories"])
 
 
 def find_added_name(client: Client, names: Sequence[str]) -> str:
@@ -49,19 +52,13 @@ def is_added(client: Client, repository: str) -> bool:
     return bool(repository and find_added_name(client, (repository,)))
 
 
-def _list_clone_names(repository: str) -> tuple[str, ...]:
-    """Return the names of the directory `repository`, ending with its own, or none if it is not a directory."""
-    if not repository.startswith("/") or not os.path.isdir(repository):
-        return ()
-    from coterie.actions.source.git.repository_names import find_repository_names
-
-    return find_repository_names(Path(repository))
-
-
 def find_added_origin(client: Client, repository: str) -> str:
     """Return the added repository of which the directory `repository` is a clone, or ""."""
-    names = _list_clone_names(repository)
-    return find_added_name(client, names) if names and not is_added(client, repository) else ""
+    if not repository.startswith("/") or not os.path.isdir(repository) or is_added(client, repository):
+        return ""
+    from coterie.actions.source.git.repository_names import find_repository_names
+
+    return find_added_name(client, find_repository_names(Path(repository)))
 
 
 def parse_scope(client: Client, option: str | None) -> str:
@@ -188,12 +185,7 @@ def _is_closed(environments: Sequence[EnvironmentDocument], name: str, repositor
 def warn_about_registrations(client: Client, repository: str) -> None:
     """Name the workflows that this machine registered and that may hold its local values and rules for `repository`."""
     local_peer = client.members()["members"][0]["peer"]
-    try:
-        registrations = client.registrations()["registrations"]
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return
+    registrations = _list_if_supported(lambda: client.registrations()["registrations"])
     names = [registration["name"] for registration in registrations if registration["registered_by"] == local_peer]
     if names and repository:
         unaffected = tuple(

@@ -4,7 +4,7 @@ import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import TypeVar
 
 import click
 
@@ -48,7 +48,6 @@ from coterie_protocols.workflow.secrets.secret_validation import (
 from coterie_protocols.workflow.secrets.value_scopes import rank_scope
 
 Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
-Kind = Literal["secret", "variable"]
 SECRET_ARGUMENT_ERROR = (
     "do not pass a secret as an argument: it would appear in the shell history and the process list",
     "`coterie secret set NAME` prompts for the value, or reads it from --file or stdin: coterie secret set NAME < FILE",
@@ -119,10 +118,11 @@ def set_secret(
     """Set the secret NAME from a file, stdin or a hidden prompt."""
     if "=" in name:
         raise UserError(*SECRET_ARGUMENT_ERROR)
-    scope = _select_scope(environment, dependabot), _parse_scope(socket, repository)
-    if repository is not None:  # Reject an invalid repository before prompting for the value.
-        resolve_repository_name(get_client(socket), scope[1])
-    _set_value("secret", socket, as_json, scope, shared, name, _read_value(validate_name(name), file), public)
+    environment, client = _select_scope(environment, dependabot), get_client(socket)
+    if scope := parse_scope(client, repository):  # Reject an invalid repository before prompting for the value.
+        resolve_repository_name(client, scope)
+    document = client.set_value("secret", name, environment, _read_value(name, file), scope, shared, public)
+    _report_value(client, "secret", document, as_json)
 
 
 @variable.command(
@@ -158,20 +158,9 @@ def set_variable(
         name, _, value = name.partition("=")
     if value is not None and file is not None:
         raise UserError("VALUE and --file cannot be used together", "pass only one of them")
-    scope = environment, _parse_scope(socket, repository)
-    _set_value(
-        "variable",
-        socket,
-        as_json,
-        scope,
-        shared,
-        name,
-        _read_value(validate_name(name), file) if value is None else value,
-    )
-
-
-def _parse_scope(socket: Path | None, repository: str | None) -> str:
-    return "" if repository is None else parse_scope(get_client(socket), repository)
+    client = get_client(socket)
+    scope, value = parse_scope(client, repository), _read_value(name, file) if value is None else value
+    _report_value(client, "variable", client.set_value("variable", name, environment, value, scope, shared), as_json)
 
 
 def _select_scope(environment: str, dependabot: bool) -> str:
@@ -180,23 +169,7 @@ def _select_scope(environment: str, dependabot: bool) -> str:
     return DEPENDABOT_SCOPE if dependabot else environment
 
 
-def _set_value(
-    kind: Kind,
-    socket: Path | None,
-    as_json: bool,
-    scope: tuple[str, str],
-    shared: bool | None,
-    name: str,
-    value: str,
-    public: bool = False,
-) -> None:
-    environment, repository = scope
-    client = get_client(socket)
-    document = client.set_value(kind, name, environment, value, repository, shared, public)
-    _report_value(client, kind, document, as_json)
-
-
-def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: bool) -> None:
+def _report_value(client: Client, kind: ValueKind, document: ValueDocument, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
@@ -222,7 +195,7 @@ def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: 
 
 def _read_value(name: str, file: Path | None) -> str:
     """Read a value from `file`, stdin or a prompt, and strip the trailing newline that editors and `echo` add."""
-    file = None if file == STDIN else file
+    name, file = validate_name(name), None if file == STDIN else file
     if file is None and sys.stdin.isatty():
         return prompt_secret(name)
     try:
@@ -243,7 +216,7 @@ def _read_value(name: str, file: Path | None) -> str:
 
 
 def _remove_value(
-    kind: Kind,
+    kind: ValueKind,
     socket: Path | None,
     as_json: bool,
     environment: str,
@@ -278,9 +251,8 @@ def _remove_value(
 def share_secret(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
     """Share the local secret NAME with the coterie. Every machine that runs jobs can then decrypt it."""
     client = get_client(socket)
-    _report_value(
-        client, "secret", client.share_value("secret", name, environment, parse_scope(client, repository)), as_json
-    )
+    document = client.share_value("secret", name, environment, parse_scope(client, repository))
+    _report_value(client, "secret", document, as_json)
 
 
 @variable.command("share", epilog="Example:  coterie variable share REGION")
@@ -357,11 +329,8 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     document = client.list_values(kind)
     if repository is not None:
         repositories = {entry.get("repository") for entry in document["values"]} - {""}
-        name = (
-            repository
-            if repository in repositories
-            else resolve_repository_name(client, parse_scope(client, repository))
-        )
+        is_listed = repository in repositories
+        name = repository if is_listed else resolve_repository_name(client, parse_scope(client, repository))
         document["values"] = [
             entry for entry in document["values"] if name in (entry.get("repository"), *entry.get("matches", ()))
         ]

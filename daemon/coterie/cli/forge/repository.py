@@ -106,18 +106,16 @@ def add(
         raise click.UsageError("only a directory can be given a name")
     if auto is not None and not has_wildcard(location):
         raise click.UsageError("--auto needs a pattern, such as 'acme/*'")
-    request = {
+    request: dict[str, object] = {
         "location": location,
         "name": name,
         "token": read_token() if with_token else "",
         "pull_request_target": pull_request_target,
         "default_permissions": default_permissions,
-        **({"workflows": files} if files else {}),  # an older daemon rejects these keys
-        **({"shared": True} if shared else {}),
-        **({} if comment_commands is None else {"comment_commands": comment_commands}),
-        **({} if reuse_results is None else {"reuse_results": reuse_results}),
-        **({} if share_workflows is None else {"share_workflows": share_workflows}),
     }
+    flags = {"comment_commands": comment_commands, "reuse_results": reuse_results, "share_workflows": share_workflows}
+    newer = {"workflows": files or None, "shared": shared or None, **flags}
+    request |= {key: value for key, value in newer.items() if value is not None}  # an older daemon rejects these keys
     client = get_client(socket)
     if has_wildcard(location):
         _add_matching(client, add_pattern(client, {**request, "auto": auto}), request, as_json)
@@ -152,8 +150,7 @@ def add(
             "it is public: approved pull requests from forks run on any machine, in the strict sandbox; "
             "a machine refuses them with `policy: {untrusted: false}`"
         )
-    _print_warnings(document)
-    _print_readable_secrets(client, document)
+    _print_warnings(client, document)
 
 
 def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_json: bool) -> None:
@@ -183,11 +180,6 @@ def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_js
             else "new repositories will wait for an admin; see: coterie repository list"
         )
     require_success(failures, len(urls))
-
-
-def _print_warnings(document: RepositoryDocument) -> None:
-    for warning in _list_warnings(document):
-        print_message(f"warning: {warning}")
 
 
 def _list_warnings(document: RepositoryDocument) -> list[str]:
@@ -250,14 +242,16 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
         return
     print_raw(document["repository"])
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; see `coterie workflow registered`")
-    _print_warnings(document)
-    _print_readable_secrets(client, document)
+    _print_warnings(client, document)
 
 
-def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> None:
+def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
+    """Print a repository's problems, and the secrets that its pushes can read."""
     from coterie.cli.cluster.secret_scopes import list_environment_rules, warn_about_closed_environments
     from coterie.cli.cluster.secrets import filter_by_repository
 
+    for warning in _list_warnings(repository):
+        print_message(f"warning: {warning}")
     names = repository.get("bound_names", ())
     secrets = filter_by_repository(client.list_values("secret")["values"], names)
     rules = list_environment_rules(client)

@@ -66,11 +66,8 @@ class Namesakes:
             fixes.append(
                 f"drop the old ones with `coterie environment remove {name} --repository {shlex.quote(former)}`"
             )
-        cause = f"its rules were set for {former} under another repository ID"
-        if rules.pattern:
-            cause = (
-                f"its rules were set for {former}, which matches only a former name or the origin of this repository"
-            )
+        mismatch = ", which matches only a former name or the origin of this repository"
+        cause = f"its rules were set for {former}{mismatch if rules.pattern else ' under another repository ID'}"
         return f"the environment {rules.environment} is closed, because {cause}", f"an admin can {', or '.join(fixes)}"
 
     def _shares_name(self, rules: SharedRecord, repository_id: str) -> bool:

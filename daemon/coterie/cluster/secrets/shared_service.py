@@ -3,7 +3,7 @@
 import re
 import secrets
 import shlex
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
@@ -81,17 +81,12 @@ class SharedValueService:
             item.mode == "added" and (item.id == scope or selects_repository(scope, item)) for item in repositories
         )
 
-    def add_matches(self, views: Iterable[ScopedView]) -> tuple[ScopedView, ...]:
-        """Return local or shared entries with the names of the repositories that their patterns select."""
-        repositories, completed = list(self.node.coterie.repositories), list[ScopedView]()
-        for view in views:
-            private_only = isinstance(view, ValueView) and view.value is None and not view.includes_public
-            candidates = repositories if view.is_pattern else ()
-            matches = (
-                item for item in candidates if selects_repository(view.repository, item, private_only=private_only)
-            )
-            completed.append(replace(view, matches=tuple(item.name for item in matches)))
-        return tuple(completed)
+    def add_matches(self, view: ScopedView) -> ScopedView:
+        """Return a local or shared entry with the names of the repositories that its pattern selects."""
+        private_only = isinstance(view, ValueView) and view.value is None and not view.includes_public
+        candidates = self.node.coterie.repositories if view.is_pattern else ()
+        matches = (item for item in candidates if selects_repository(view.repository, item, private_only=private_only))
+        return replace(view, matches=tuple(item.name for item in matches))
 
     def find_rules(self, repository: str, name: str) -> SharedRecord | None:
         """Return the shared rules of an environment that apply to a repository, or to all of a wider scope."""
@@ -150,16 +145,13 @@ class SharedValueService:
             record = replace(record, content=value)
         await self._write(record)
         local = self._get_local_store(kind)
-        if (
-            self._may_be_local(record)
-            and local.get(record.name, record.environment, record.repository_name) is not None
-        ):
+        if self._may_be_local(record) and local.get(record.name, record.environment, record.repository_name):
             local.remove(record.name, record.environment, record.repository_name)
         return self._build_value_view(record)
 
     async def share_value(self, kind: ValueKind, repository: str, environment: str, name: str) -> ValueView:
         """Turn a secret or variable that is stored on this machine into a shared one."""
-        entry = self._get_local_store(kind).get_entry(name, environment, repository)
+        entry = self._get_local_store(kind).get(name, environment, repository)
         if entry is None:
             raise NotFound(
                 f"this machine stores no {kind} {validate_name(name)} with that environment and repository",
@@ -455,10 +447,8 @@ class SharedValueService:
         return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
 
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
-        scope = self._get_repository_name(record), record.environment
-        view = build_environment_view(
-            self.node, *scope, read_rules(record), is_shared=True, is_pattern=bool(record.pattern)
-        )
+        scope, rules = (self._get_repository_name(record), record.environment), read_rules(record)
+        view = build_environment_view(self.node, *scope, rules, is_shared=True, is_pattern=bool(record.pattern))
         return replace(view, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 

@@ -92,12 +92,8 @@ class ValueStore:
                     ):
                         yield scope, environment, name, entry.value
 
-    def get(self, name: str, environment: str, repository: str = ALL_REPOSITORIES) -> str | None:
-        """Return the value with exactly this scope, or None if there is none. May raise BadValue."""
-        entry = self.get_entry(name, environment, repository)
-        return None if entry is None else entry.value
-
-    def get_entry(self, name: str, environment: str, repository: str) -> StoredValue | None:
+    def get(self, name: str, environment: str, repository: str = ALL_REPOSITORIES) -> StoredValue | None:
+        """Return the entry with exactly this scope, or None if there is none. May raise BadValue."""
         environments = self._stored.get(self._normalize_repository(repository), NO_VALUES)
         return environments.get(validate_environment(environment), {}).get(validate_name(name))
 

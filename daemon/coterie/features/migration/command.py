@@ -1,6 +1,5 @@
 """`coterie repository migrate`: move workflows from a forge's own Actions to the coterie, and back."""
 
-import shlex
 from pathlib import Path
 from typing import Final, Literal
 
@@ -15,8 +14,13 @@ from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.connection import StreamEnded
-from coterie.features.migration.documents import MigratedWorkflowDocument, MigrationDocument, MissingSecretDocument
-from coterie.features.migration.organization import OrganizationMigration, send_step
+from coterie.features.migration.documents import MigratedWorkflowDocument, MigrationDocument
+from coterie.features.migration.organization import (
+    UNSET_SECRETS,
+    OrganizationMigration,
+    format_secret_command,
+    send_step,
+)
 from coterie.formats.humanize import format_duration
 from coterie_protocols.errors import UserError
 
@@ -81,14 +85,8 @@ def migrate(
         set_up_app(location, socket, config)
     step, client = steps[0] if steps else "plan", get_client(socket)
     token = read_token() if with_token else ""
-    request: dict[str, object] = {
-        "location": location,
-        "token": token,
-        "step": step,
-        "workflows": files,
-    }
-    if shared:  # an older daemon rejects the key
-        request["shared"] = True
+    request: dict[str, object] = {"location": location, "token": token, "step": step, "workflows": files}
+    request |= {"shared": True} if shared else {}  # an older daemon rejects the key
     if has_wildcard(location):
         migration = OrganizationMigration(client, request, files)
         if migration.run(yes=yes, allows_unset_secrets=allow_unset_secrets, as_json=as_json) and step in _NEXT:
@@ -136,14 +134,15 @@ def _require_secrets(preview: MigrationDocument) -> None:
     if preview["chosen"] and (secrets := preview["secrets"]):
         raise UserError(
             f"nothing has moved, because these secrets are not set: {', '.join(item['name'] for item in secrets)}",
-            f"set each one, as in: {_format_command(secrets[0], preview['repository'])}; "
+            f"set each one, as in: {_list_secret_commands(preview)[0]}; "
             "if the workflows do not need them, add --allow-unset-secrets",
         )
 
 
-def _format_command(secret: MissingSecretDocument, repository: str) -> str:
-    scope = ("--environment", secret["environment"]) if secret["environment"] else ()
-    return shlex.join(("coterie", "secret", "set", secret["name"], "-r", repository, *scope))
+def _list_secret_commands(document: MigrationDocument) -> list[str]:
+    return [
+        format_secret_command(item["name"], item["environment"], document["repository"]) for item in document["secrets"]
+    ]
 
 
 def _print_plan(document: MigrationDocument) -> None:
@@ -171,10 +170,8 @@ def _print_plan(document: MigrationDocument) -> None:
             for item in document["comparisons"]
         ]
         print_table(["shadow run", "workflow", "event", "commit", "here", "on the forge", "skipped jobs"], rows)
-    if document["secrets"]:
-        print_text("\nThe forge does not reveal secrets. Jobs get empty values until you set these:")
-    for secret in document["secrets"]:
-        print_text(f"  {_format_command(secret, document['repository'])}")
+    if commands := _list_secret_commands(document):
+        print_text("\n  ".join((UNSET_SECRETS, *commands)))
     for note in document["notes"]:
         print_message(note)
 

@@ -4,6 +4,7 @@ import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from coterie.cli.cluster.membership import confirm
 from coterie.cli.forge.patterns import add_pattern, apply_to_each, print_findings, print_left_out, require_success
@@ -17,11 +18,17 @@ from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
 
 Documents = Mapping[str, MigrationDocument]
+UNSET_SECRETS: Final = "\nThe forge does not reveal secrets. Jobs get empty values until you set these:"
 
 
 def send_step(client: Client, request: Body) -> MigrationDocument:
     document: MigrationDocument = client.post("/v1/repositories/migrate", request, timeout_s=GIT_TIMEOUT_S)
     return document
+
+
+def format_secret_command(name: str, environment: str, scope: str) -> str:
+    options = ("--environment", environment) if environment else ()
+    return shlex.join(("coterie", "secret", "set", name, "-r", scope, *options))
 
 
 @dataclass(slots=True)
@@ -65,8 +72,7 @@ class OrganizationMigration:
         elif not asks:
             self._print_report(documents | results)
         # A preview's notes about imports are not repeated, and those of a question have been printed.
-        notes = [*(() if asks else _list_notes(documents)), *_list_notes(results)]
-        print_findings(notes)
+        print_findings([*(() if asks else _list_notes(documents)), *_list_notes(results)])
         require_success(self._failures, len(self._urls))
         if step != "plan" and not due:
             print_message(f"there is nothing to {step}")
@@ -132,8 +138,7 @@ class OrganizationMigration:
         ]
         print_table(["repository", "moved", "can move", "stay", "shadow runs", "problem"], rows)
         if commands := list(self._list_secret_commands(documents)):
-            print_text("\nThe forge does not reveal secrets. Jobs get empty values until you set these:")
-            print_text("\n".join(f"  {command}" for command in commands))
+            print_text("\n  ".join((UNSET_SECRETS, *commands)))
         workflows = [(name, item) for name, document in documents.items() for item in document["workflows"]]
         warnings = ((name, f"{item['file']}: {text}") for name, item in workflows for text in item.get("warnings", ()))
         print_findings(warnings, "warning: ")
@@ -149,15 +154,13 @@ class OrganizationMigration:
             for secret in document["secrets"] if self._pattern else ():
                 users[secret["name"], secret["environment"]].append(name)
         public = {item["repository"] for item in self.client.repositories()["repositories"] if item["is_public"]}
-        for (secret_name, environment), names in sorted(users.items()):
+        for key, names in sorted(users.items()):
             private = [name for name in names if name not in public]
-            scopes = dict.fromkeys(names, "")
             if self._pattern and len(private) > 1:
-                scopes = {self._pattern["pattern"]: f"  # used by {len(private)} repositories"}
-                scopes |= dict.fromkeys(sorted(public.intersection(names)), "")
-            options = ("--environment", environment) if environment else ()
-            for scope, comment in scopes.items():
-                yield shlex.join(("coterie", "secret", "set", secret_name, "-r", scope, *options)) + comment
+                command = format_secret_command(*key, self._pattern["pattern"])
+                yield f"{command}  # used by {len(private)} repositories"
+                names = sorted(public.intersection(names))
+            yield from (format_secret_command(*key, name) for name in names)
 
 
 def _list_notes(documents: Documents) -> list[tuple[str, str]]:

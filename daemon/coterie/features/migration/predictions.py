@@ -15,12 +15,12 @@ from coterie.forge.repositories.commit_files import check_out
 
 async def predict_failures(state: MigrationState, files: Iterable[str], runner: JobRunner) -> dict[str, list[str]]:
     """Return the warnings for each workflow, including those of a dry run on this machine. May raise UserError."""
-    jobs, warnings = {file: state.assessments[file].planned_jobs for file in files}, dict[str, list[str]]()
-    if not jobs:
-        return warnings
-    for file in jobs:
-        found = (text for item in jobs[file] for text in find_token_warnings(*item, state.repository))
-        warnings[file] = list(dict.fromkeys(found))
+    if not (jobs := {file: state.assessments[file].planned_jobs for file in files}):
+        return {}
+    found = {
+        file: (text for job in jobs[file] for text in find_token_warnings(*job, state.repository)) for file in jobs
+    }
+    warnings = {file: list(dict.fromkeys(texts)) for file, texts in found.items()}
     with create_temporary_tree(state.workflows.starter.staging_dir, "plan-") as temp_dir:
         tree = await check_out(state.workflows.git, state.refs[state.workflows.subscription.default_ref], temp_dir)
         for inspect in await trio.to_thread.run_sync(partial(load_entries, lambda feature: feature.moved_obstacles)):

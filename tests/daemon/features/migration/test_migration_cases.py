@@ -76,7 +76,7 @@ async def test_the_plan_replaces_no_values_and_warns_about_forks(world: World, m
     world.repo.variables[""] |= {"GITHUB_X": "reserved", "SIZE": "1"}
     plan = await world.migrate("plan")
     assert (sharing.local.environments.get("production", name), sharing.list_environments()) == (rules, ())
-    assert sharing.local.variables.get("REGION", "", name) == "us"
+    assert sharing.local.variables.get("REGION", "", name).value == "us"
     assert "has rules both on the forge and here" in get_obstacles(plan, "deploy.yml")
     assert "untrusted" not in " ".join(plan.notes)
     world.repo.variables[""]["SIZE"] = "2"

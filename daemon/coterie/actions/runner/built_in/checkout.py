@@ -178,20 +178,20 @@ def _is_submitted(call: ActionCall, ref: str, is_fetched: bool) -> bool:
 
 async def _export_mirror(call: ActionCall, mirror: Path, url: str, ref: str) -> str:
     """Copy the required part of a mirror to the job as an archive, since the job may not have access to the mirror."""
-    needs_full_history = _get_depth(call) != 1 or get_lenient_boolean_input(call, "fetch-tags")
+    depth = 0 if _get_depth(call) != 1 or get_lenient_boolean_input(call, "fetch-tags") else 1
     with TemporaryDirectory(prefix="coterie-mirror-") as directory:
         archive = Path(directory) / "mirror.tar"
         try:
-            await trio.to_thread.run_sync(_pack_mirror, mirror, archive, url, ref, needs_full_history)
+            await trio.to_thread.run_sync(_pack_mirror, mirror, archive, url, ref, depth)
         except UserError as error:
             raise ActionFailed(str(error)) from None
         return await copy_to_job(call, archive, "mirror")
 
 
-def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: bool) -> None:
+def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, depth: int) -> None:
     with git_view(mirror) as view:
         name, commit = find_ref(view, ref)
-        append_history(archive, view, 0 if full_history else 1, commit, name, url)
+        append_history(archive, view, depth, commit, name, url)
 
 
 def _get_checkout_dir(call: ActionCall) -> str:
