@@ -63,6 +63,16 @@ class Probe:
         while self.sample(2 * INTERVAL_S)[2] > IDLE_REQUESTS_MAX:
             assert time.monotonic() < deadline, "the daemon keeps asking about idle repositories"
 
+    def measure_idle(self, duration_s: float) -> list[float]:
+        """Return the first sample without a fetch. After a start, audits fetch each repository, with pauses."""
+        deadline = time.monotonic() + WAIT_S_MAX
+        while True:
+            self.wait_until_idle()
+            fetches, costs = self.count_fetches(), self.sample(duration_s)
+            if self.count_fetches() == fetches:
+                return costs
+            assert time.monotonic() < deadline, "the daemon keeps fetching idle repositories"
+
     def measure_round(self) -> list[float]:
         """Return the cost of fetching every repository once."""
         before, fetches = self.read(), self.count_fetches()
@@ -110,9 +120,8 @@ def measure_added(gitea: GiteaServer, directory: Path, effort: Effort) -> Iterat
         pattern = {"location": f"{gitea.url}/{ORGANIZATION}/*"}
         daemon.client.post("/v1/repositories/patterns", pattern, timeout_s=GIT_TIMEOUT_S)
         probe = Probe(gitea, daemon)
-        probe.wait_until_idle()
         duration_s = LISTINGS[effort] * (REPOSITORIES * LISTING_S_PER_REPOSITORY + INTERVAL_S)
-        idle, delay_s = probe.sample(duration_s), probe.measure_push("r0")
+        idle, delay_s = probe.measure_idle(duration_s), probe.measure_push("r0")
     with kill_on_exit(daemon := start_daemon(directory, gitea.create_token(ADMIN, "write:repository"))):
         probe = Probe(gitea, daemon)
         probe.measure_round()  # the first one also registers the workflows
