@@ -105,7 +105,7 @@ export function useTimeBefore(data) {
  * true for a feed event, `{runs, executions, coterie}`, and `again_s` seconds after a response with that field. Nothing
  * is fetched if `path` is empty.
  */
-export function useLiveQuery(path, isRelevant = () => true) {
+export function useLiveQuery(path, isRelevant = (_change) => true) {
   const [result, setResult] = useState({ path, data: cache.get(path) ?? null, error: null });
   useEffect(() => {
     if (!path) return undefined;

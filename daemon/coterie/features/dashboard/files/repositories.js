@@ -99,7 +99,7 @@ function Run({ row, name, detail, children }) {
 /** A bar for the duration of each recent run, oldest first. */
 function Trend({ workflow, durations }) {
   if (durations.length < 2) return null;
-  const sorted = durations.map(({ seconds }) => seconds).sort((a, b) => a - b);
+  const sorted = durations.map(({ seconds }) => seconds).toSorted((a, b) => a - b);
   const longest = sorted.at(-1) || 1;
   const summary = `${workflow}: median ${formatDuration(sorted[Math.floor(sorted.length / 2)])}, last ${formatDuration(durations.at(-1).seconds)}`;
   return html`<figure class="trend">
