@@ -25,6 +25,7 @@ from coterie_protocols.scheduling.claims.conditions import Conditions
 from coterie_protocols.scheduling.claims.held_claims import HeldClaims
 from coterie_protocols.scheduling.claims.leases import Leases
 from coterie_protocols.scheduling.claims.open_tasks import OpenTasks, TaskKey
+from coterie_protocols.scheduling.claims.repository_turns import get_repository
 from coterie_protocols.scheduling.claims.workers import WorkerTaskQueues
 from coterie_protocols.scheduling.concurrency.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON, ConfirmationGate
@@ -238,6 +239,7 @@ class Scheduler:
         self.leases.drop(key)
 
     def _handle_claimed(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, ops: list[Op]) -> None:
+        self.open_tasks.repository_turns.record_claim(get_repository(run))
         if claim.author != self.me or self._is_held_by_duplicate(claim):
             self._observe(key, claim, now)
             return

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
@@ -26,7 +27,7 @@ from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.claims.assignment import compute_claim_order, rank
 from coterie_protocols.scheduling.claims.open_tasks import OpenTask
 from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
-from coterie_protocols.scheduling.claims.transfer_delays import compute_transfer_delay
+from coterie_protocols.scheduling.claims.transfer_delays import compute_transfer_delay, is_short_transfer
 from coterie_protocols.scheduling.claims.workers import (
     LocalWorkers,
     Tags,
@@ -48,6 +49,9 @@ from coterie_protocols.sync.messages import (
     RUNNING,
     MemberUsage,
 )
+
+ASSIGNEE_STAGGERS: Final = 3
+"""The extra wait for a job's assignee, which must first learn of the job, and whose claim must then arrive here."""
 
 
 @dataclass(slots=True)
@@ -87,7 +91,7 @@ class Candidates:
         if not self.can_execute(open_task):
             return None
         stagger = self.settings.careful_stagger_s if open_task.careful else self.settings.stagger_s
-        preferred = [peer for peer in self._list_preferred_peers(open_task) if self._is_eligible(peer, open_task)]
+        preferred = [peer for peer in self._list_preferred_peers(open_task) if self.is_eligible(peer, open_task)]
         open_task.is_nearest = not preferred
 
         def count_free(peers: Iterable[PeerId]) -> int:
@@ -96,10 +100,14 @@ class Candidates:
                 for peer in peers
             )
 
-        delay = stagger * count_free(preferred)
-        if open_task.missing_blobs:
+        is_assigned = open_task.assignee == self.me
+        if open_task.assignee is None:
+            delay = stagger * count_free(preferred)
+        else:
+            delay = 0.0 if is_assigned else stagger * (count_free({open_task.assignee, *preferred}) + ASSIGNEE_STAGGERS)
+        if open_task.missing_blobs and not (is_assigned and is_short_transfer(open_task.missing_blobs.values())):
             runners = (peer for peer in self.get_ranking(open_task) if peer != self.me and self.get_slots(peer))
-            if others := [peer for peer in runners if self._is_eligible(peer, open_task)]:
+            if others := [peer for peer in runners if self.is_eligible(peer, open_task)]:
                 free_count = count_free(others)
                 turn_s = stagger * (free_count + 1) if free_count else 0.0
                 delay = compute_transfer_delay(open_task.missing_blobs.values(), delay, turn_s, others)
@@ -201,8 +209,9 @@ class Candidates:
         machine = self.get_machine(peer)
         return machine.total - reserved.get(peer, NO_RESOURCES) if machine else NO_RESOURCES
 
-    def _is_eligible(self, peer: PeerId, open_task: OpenTask) -> bool:
-        if not self.presence.is_alive(peer) or not self._offers(peer, open_task):
+    def is_eligible(self, peer: PeerId, open_task: OpenTask) -> bool:
+        """Return whether a member is online and would accept the task, if it had a free slot."""
+        if (peer != self.me and not self.presence.is_alive(peer)) or not self._offers(peer, open_task):
             return False
         return not self.get_policy_rejection(peer, open_task.facts) and not self.get_reached_limits(
             peer, open_task.member, DISK, RUNNING

@@ -21,7 +21,9 @@ from coterie_protocols.scheduling.claims.held_claims import HeldClaims
 from coterie_protocols.scheduling.claims.leases import Leases
 from coterie_protocols.scheduling.claims.open_tasks import OpenTask, OpenTasks, TaskKey, is_careful
 from coterie_protocols.scheduling.claims.placement import record_placement
+from coterie_protocols.scheduling.claims.repository_turns import get_repository
 from coterie_protocols.scheduling.claims.resource_budget import ResourceBudget
+from coterie_protocols.scheduling.claims.spread import spread_jobs
 from coterie_protocols.scheduling.claims.transfer_delays import MissingInput
 from coterie_protocols.scheduling.claims.workers import (
     Tags,
@@ -103,6 +105,7 @@ class Claimer:
             facts=None if is_finished else self.candidates.get_task_facts(run, run.specs[key[1]]),
             tags=None if is_finished else get_worker_tags(run.submission.op),
             preferred=dict(run.submission.op.preferred).get(key[1]) if attempt == 1 else None,
+            repository=get_repository(run),
         )
         if open_task.tags is not None:
             open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit
@@ -110,12 +113,14 @@ class Claimer:
             return
         open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
         if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
+            open_task.may_spread, open_task.is_conditional = attempt == 1, run.specs[key[1]].conditional
             self._watch_large_inputs(open_task, run)
         self.open_tasks.add(open_task)
 
     def _watch_large_inputs(self, open_task: OpenTask, run: Run) -> None:
         holders = find_large_inputs(self.candidates.state, run, open_task.key[1])
         open_task.large_inputs = tuple(holders)
+        open_task.input_holder = next((holder for item, holder in holders.items() if item.task), None)
         for item, holder in holders.items():
             open_task.missing_blobs[item.blob] = MissingInput(holder)
             self._blob_watches[item.blob] = WatchBlob(item.blob, item.size_bytes, holder)
@@ -175,7 +180,8 @@ class Claimer:
         self.open_tasks.admit(now)
         budget, running = self._build_budget(), self.count_running()
         delays = self._compute_delays(self.open_tasks, budget=budget)
-        is_isolated = self.candidates.is_isolated()
+        is_isolated, turns = self.candidates.is_isolated(), self.open_tasks.repository_turns
+        turns.running = self._count_repository_jobs()
         while len(claims) < free:
             open_task = self.open_tasks.pop_due(now, delays, running)
             if open_task is None:
@@ -189,10 +195,28 @@ class Claimer:
             placement = record_placement(self.candidates, open_task, self.count_free_slots(), self.sum_reserved())
             claims.append(self._claim(open_task, placement))
             running[open_task.member] += 1
+            turns.running[open_task.repository] += 1
+            turns.record_claim(open_task.repository)
             if self.open_tasks.with_requests:
                 budget = self._build_budget(claims, running)
-                delays = self._compute_delays(self.open_tasks, budget=budget)
+                delays = self._compute_delays(self.open_tasks, budget=budget, new_claims=claims)
         return claims
+
+    def _count_repository_jobs(self) -> Counter[str]:
+        """Count each repository's jobs on all members. Only those that could have run here compete for our slots."""
+        counts = Counter[str]()
+        for _, (id, task) in self._list_claims():
+            run = self.candidates.state.run(id)
+            if run is not None and task in run.specs and not is_for_workers(run):
+                labels = frozenset(label.lower() for label in run.specs[task].labels)
+                counts[get_repository(run)] += self.candidates.matches(self.candidates.me, labels)
+        return counts
+
+    def _list_claims(self, new_claims: Sequence[Claim] = ()) -> list[tuple[PeerId, TaskKey]]:
+        """Return the holder and the task of each active claim, and of this peer's `new_claims`."""
+        own = (*(held.key for held in self.held.values()), *((claim.run, claim.task) for claim in new_claims))
+        others = ((lease.claim.author, key) for key, lease in self.leases.items() if not lease.expired)
+        return [*((self.candidates.me, key) for key in own), *others]
 
     def _build_budget(self, new_claims: Sequence[Claim] = (), running: Counter[PeerId] | None = None) -> ResourceBudget:
         """Build the budget for the next claim. `new_claims` are not held yet, but are included in `running`."""
@@ -214,12 +238,8 @@ class Claimer:
 
     def sum_reserved(self) -> dict[PeerId, Resources]:
         """Return the resources that each member's active claims reserve."""
-        claims = [
-            *((self.candidates.me, held.key) for held in self.held.values()),
-            *((lease.claim.author, key) for key, lease in self.leases.items() if not lease.expired),
-        ]
         reserved: dict[PeerId, Resources] = {}
-        for peer, key in claims:
+        for peer, key in self._list_claims():
             reserved[peer] = reserved.get(peer, NO_RESOURCES) + self._get_request(peer, key)
         return reserved
 
@@ -302,13 +322,16 @@ class Claimer:
         consumed = run.get_consumed(run.specs[task], self.candidates.state.authority)
         return Claim(id, task, open_task.attempt, open_task.supersedes, consumed, placement)
 
-    def _compute_delays(self, *queues: OpenTasks, budget: ResourceBudget | None = None) -> dict[TaskKey, float | None]:
+    def _compute_delays(
+        self, *queues: OpenTasks, budget: ResourceBudget | None = None, new_claims: Sequence[Claim] = ()
+    ) -> dict[TaskKey, float | None]:
         """Return the claim delay in seconds for each waiting task, or None for tasks that cannot run here now."""
         waiting = [task for queue in queues for task in queue.waiting]
         if not any(map(self.candidates.can_execute, waiting)):  # counting the free slots visits every member
             return dict.fromkeys(task.key for task in waiting)
         free, is_isolated = self.count_free_slots(), self.candidates.is_isolated()
         reserved = self.sum_reserved() if self.open_tasks.with_requests else {}
+        spread_jobs(self.candidates, waiting, self._list_claims(new_claims), free, reserved)
         delays: dict[TaskKey, float | None] = {}
         for open_task in waiting:
             if self._is_blocked(open_task, is_isolated) or (budget is not None and not budget.admits(open_task)):

@@ -1,7 +1,7 @@
 """The local queue of open tasks. Each task waits for its rank-based claim delay, and then for a free slot."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -11,9 +11,10 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.policy import TaskFacts
-from coterie_protocols.priority_queue import QUEUE_MAX, WorkflowPriorityQueue
+from coterie_protocols.priority_queue import QUEUE_MAX, WorkflowPriorityQueue, compute_aged_priority
 from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.claims.assignment import compute_claim_order
+from coterie_protocols.scheduling.claims.repository_turns import RepositoryTurns
 from coterie_protocols.scheduling.claims.transfer_delays import MissingInput
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
@@ -61,6 +62,12 @@ class OpenTask:
     """Whether the task counts toward its member's queue limit. Tasks that this peer leaves to others do not."""
     preferred: PeerId | None = None
     """The member that ranks first, whatever its distance."""
+    repository: str = ""
+    may_spread: bool = False
+    """Whether this is the first attempt of a job that runs steps."""
+    is_conditional: bool = False
+    assignee: PeerId | None = None
+    """The member that claims first, so that the jobs of the run are spread (see `spread.py`)."""
     ranked_for: Authority | None = None
     ranking: tuple[PeerId, ...] = field(default=())
     is_nearest: bool = True
@@ -69,6 +76,8 @@ class OpenTask:
     The flag steers peers that have a free slot to different tasks.
     """
     large_inputs: tuple[LargeInput, ...] = ()
+    input_holder: PeerId | None = None
+    """The member that produced the task's large cache or artifacts."""
     missing_blobs: dict[Cid, MissingInput] = field(default_factory=dict[Cid, MissingInput])
     """The large inputs that the shell has not reported as available."""
     requests_resources: bool = field(init=False)
@@ -82,7 +91,7 @@ _Queue = WorkflowPriorityQueue[TaskKey]
 
 @dataclass(frozen=True, slots=True)
 class _ReadyQueues:
-    """The due tasks of one member: `nearest` if this peer is the nearest candidate, and `fallback` otherwise."""
+    """The due tasks of one member and repository: `nearest` if this peer is the nearest candidate, or `fallback`."""
 
     nearest: _Queue = field(default_factory=_Queue)
     fallback: _Queue = field(default_factory=_Queue)
@@ -93,18 +102,20 @@ class OpenTasks:
 
     Among the due tasks, those of the member with the fewest tasks running here go first, so that one member cannot
     starve the others. Among equals, a member that has been passed over for too long is next. Otherwise, tasks are
-    ordered by priority. At equal priority, tasks for which this peer is the nearest candidate go first.
+    ordered by priority. At equal priority, a member's repositories take turns, and then the tasks for which this peer
+    is the nearest candidate go first.
     """
 
     def __init__(self, limits: MemberLimits) -> None:
         self._limits = limits
+        self.repository_turns = RepositoryTurns()
         self._open_tasks: dict[TaskKey, OpenTask] = {}
         self.with_requests: dict[TaskKey, OpenTask] = {}
         """The tasks whose labels request resources."""
         self._overflow: dict[PeerId, dict[TaskKey, OpenTask]] = {}
         self._admitted: Counter[PeerId] = Counter()
         self._waiting: dict[TaskKey, OpenTask] = {}
-        self._ready: dict[PeerId, _ReadyQueues] = {}
+        self._ready: dict[tuple[PeerId, str], _ReadyQueues] = {}
         self._passed_over_since: dict[PeerId, float] = {}
 
     def __iter__(self) -> Iterator[OpenTask]:
@@ -154,7 +165,9 @@ class OpenTasks:
             missing = open_task.missing_blobs.pop(estimate.blob, None)
             if missing is not None and estimate.remaining_s:
                 delay_s = estimate.remaining_s + (max(0.0, now - open_task.opens_at) if estimate.is_running else 0.0)
-                open_task.missing_blobs[estimate.blob] = MissingInput(missing.holder, delay_s, estimate.is_running)
+                open_task.missing_blobs[estimate.blob] = MissingInput(
+                    missing.holder, delay_s, estimate.is_running, True
+                )
 
     def get_reached_limits(self) -> tuple[MemberUsage, ...]:
         """Return the usage of the members that have reached their queue limit on this machine."""
@@ -172,8 +185,10 @@ class OpenTasks:
             return
         self._admitted[open_task.member] -= open_task.counts_toward_limit
         if self._waiting.pop(key, None) is None:
-            ready = self._ready[open_task.member]
+            ready = self._ready[open_task.member, open_task.repository]
             (ready.nearest if key in ready.nearest else ready.fallback).remove(key)
+            if not ready.nearest and not ready.fallback:
+                del self._ready[open_task.member, open_task.repository]
 
     def pop_due(
         self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NO_RUNNING_TASKS
@@ -199,7 +214,7 @@ class OpenTasks:
     ) -> tuple[ClaimPrecedence, OpenTask] | None:
         """Return the precedence and the task to claim now, if one is due. The least precedence goes first."""
         for item in [item for item in self._waiting.values() if _get_due_time(item, delays) <= now]:
-            ready = self._ready.setdefault(item.member, _ReadyQueues())
+            ready = self._ready.setdefault((item.member, item.repository), _ReadyQueues())
             queue = ready.nearest if item.is_nearest else ready.fallback
             if len(queue) < QUEUE_MAX:
                 queue.push(item.key, item.priority, self._get_position(item), item.opens_at)
@@ -210,11 +225,28 @@ class OpenTasks:
         for member, queue in runnable:
             queue.age(now)
             first = queue.peek()
-            is_fallback = queue is self._ready[member].fallback
+            task = self._open_tasks[first.task]
+            is_fallback = queue is self._ready[member, task.repository].fallback
             turn = min(self._passed_over_since[member] + PASSED_OVER_S_MAX, now)
             precedence = (running.get(member, 0), turn, first.aged, is_fallback, first.lamport)
-            candidates.append((precedence, self._open_tasks[first.task]))
-        return min(candidates, key=lambda item: item[0], default=None)
+            candidates.append((precedence, task))
+        candidates.sort(key=lambda item: item[0])
+        return (
+            (candidates[0][0], self._choose_repository([task for _, task in candidates], now)) if candidates else None
+        )
+
+    def _choose_repository(self, tasks: Sequence[OpenTask], now: float) -> OpenTask:
+        """Return the task of the repository whose turn it is, among those of the first task's member.
+
+        A task may pass those that were submitted with a priority that it has reached. Their aging does not count, or
+        an old backlog would stay ahead of every new task.
+        """
+        rivals, priority_max = list[OpenTask](), float("inf")
+        for task in (task for task in tasks if task.member == tasks[0].member):
+            if compute_aged_priority(task.priority, now - task.opens_at) <= priority_max:
+                rivals.append(task)
+            priority_max = min(priority_max, task.priority)
+        return min(rivals, key=lambda task: self.repository_turns.get_precedence(task.repository))
 
     def _get_position(self, open_task: OpenTask) -> int:
         """Return the position of a task among tasks of equal priority.
@@ -233,7 +265,7 @@ class OpenTasks:
 
     def _get_runnable_queues(self, running: Mapping[PeerId, int]) -> Iterator[tuple[PeerId, _Queue]]:
         """Yield the nonempty ready queues of the members that may run another task here."""
-        for member, ready in self._ready.items():
+        for (member, _), ready in self._ready.items():
             if self._limits.may_run(member, running.get(member, 0)):
                 yield from ((member, queue) for queue in (ready.nearest, ready.fallback) if queue)
 

@@ -62,6 +62,8 @@ def _explain_wait(
         return "had reserved the resources for other jobs"
     if (machine := candidates.get_machine(peer)) and candidates.is_much_busier(peer, candidates.me):
         return f"was heavily loaded ({machine.load_percent / 100:.1f} per CPU)"
+    if task.assignee == candidates.me:
+        return "had its share of the run's jobs"
     if task.large_inputs and not task.missing_blobs:
         return "did not claim it in time; the chosen machine already had the job's large source tree, cache or artifact"
     return "did not claim it in time"

@@ -20,6 +20,8 @@ TRANSFER_DELAY_S_MAX: Final = 120.0
 """The longest delay of a claim because of downloads."""
 TURN_DELAY_S_MAX: Final = 5.0
 """The longest wait for candidates with a free slot, which may or may not have the inputs."""
+SHORT_TRANSFER_S_MAX: Final = 5.0
+"""A download of at most this duration costs less than sharing a machine with another job of the run."""
 FIRST_ESTIMATE_S: Final = 1.0
 """The delay until the shell has reported an estimate, which normally takes no time."""
 
@@ -35,6 +37,12 @@ class MissingInput:
     holder: PeerId
     delay_s: float = FIRST_ESTIMATE_S
     is_running: bool = True
+    is_estimated: bool = False
+
+
+def is_short_transfer(missing: Collection[MissingInput]) -> bool:
+    """Return whether the inputs are known to arrive soon."""
+    return all(item.is_estimated for item in missing) and sum(item.delay_s for item in missing) <= SHORT_TRANSFER_S_MAX
 
 
 def compute_transfer_delay(

@@ -170,3 +170,36 @@ def test_urgent_tasks_cannot_starve_another_member_on_one_worker() -> None:
     due = {task.key: 0.0 for task in queues}
     taken = [queues.pop_due(1, 60.0 * minute, due, {}) for minute in range(13)]
     assert [task and task.member for task in taken] == [*[BEA] * 11, CHRIS, BEA]
+
+
+def in_repository(task: str, **fields: float) -> OpenTask:
+    """Build a task of the repository that the first letter of its ID names."""
+    return replace(open_task(task, **fields), repository=task[0])
+
+
+def pop_first(now: float, *tasks: OpenTask, running: str = "", served: str = "") -> str:
+    queue = open_tasks(*tasks)
+    queue.repository_turns.running = Counter(running)
+    for repository in served:
+        queue.repository_turns.record_claim(repository)
+    return order(queue, now, **{task.key[1]: 0.0 for task in tasks})[0]
+
+
+def test_repository_with_the_fewest_slots_goes_first_and_then_the_least_recently_served() -> None:
+    tasks = [in_repository(name, lamport=number) for number, name in enumerate("abc")]
+    assert pop_first(0.0, *tasks) == "a"
+    assert pop_first(0.0, *tasks, running="aabcc", served="acb") == "b"
+    assert pop_first(0.0, *tasks, running="aabc", served="acb") == "c"
+
+
+def test_aging_does_not_keep_a_backlog_ahead_of_another_repository() -> None:
+    backlog, now = in_repository("a"), 10 * AGING_S
+    for priority, waited_s, first in ((3.0, 0.0, "b"), (2.0, 0.0, "b"), (4.0, 0.0, "a"), (4.0, AGING_S, "b")):
+        push = in_repository("b", priority=priority, opens_at=now - waited_s, lamport=2)
+        assert pop_first(now, backlog, push, served="a") == first
+
+
+def test_turn_of_a_repository_does_not_pass_an_urgent_task_or_another_member() -> None:
+    old, urgent = in_repository("a", priority=5.0, opens_at=-10 * AGING_S), in_repository("b", priority=1.0, lamport=2)
+    assert pop_first(0.0, old, urgent, in_repository("c", lamport=3), served="ba") == "b"
+    assert pop_first(0.0, in_repository("a"), replace(in_repository("b", lamport=2), member=BEA), served="a") == "a"
