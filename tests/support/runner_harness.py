@@ -80,13 +80,17 @@ class RunnerHarness:
         self.blobs = FileBlobs(directory / "blobs", 10**8)
         self.store = BlobArtifactStore(self.blobs, RUN)
         self.log = MemoryLog()
-        self.reported_steps: list[str] = []
+        self.reports: list[str | None] = []
         if settings is None:
             settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
         self.work_dir = directory / "work"
         self.work_dir.mkdir(exist_ok=True)
         self.jobs = JobRunner(self.work_dir, settings)
         self.runner = LocalRunner(self.jobs, self.blobs, get_wall_ms, key, NO_SERVICES)
+
+    @property
+    def reported_steps(self) -> list[str]:
+        return [step for step in self.reports if step is not None]
 
     def make_task(
         self,
@@ -142,7 +146,7 @@ class RunnerHarness:
     async def run(self, task: StartTask, seconds: float = 20) -> TaskResult:
         """Run a task, writing its output to `log`."""
         with trio.fail_after(seconds):
-            return await self.runner.run(task, self.log, self.reported_steps.append, self.store)
+            return await self.runner.run(task, self.log, self.reports.append, self.store)
 
     async def run_steps(self, steps: str, **statuses: Status) -> TaskResult:
         """Run a job with these steps, written as unindented YAML."""

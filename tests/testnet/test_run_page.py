@@ -1,5 +1,6 @@
 """Tests the run page of a real daemon in a real browser: failures, summaries and job logs."""
 
+import re
 from collections.abc import Generator
 from typing import Any
 
@@ -108,12 +109,13 @@ def test_summary_is_rendered_as_sanitized_markdown(daemon: DaemonProcess, chromi
     script = """
         const summary = page.locator("details.summary").first();
         await summary.getByRole("cell", { name: "97" }).waitFor();
+        await page.waitForFunction(() => document.title.includes("#"));
         return [await summary.locator(".markdown").innerHTML(), await page.title()];
     """
     text, title = visit(daemon, chromium, f"/runs/{failed_run}", script)
     assert "<b>bold</b>" in text
     assert not any(fragment in text for fragment in ("<img", "<script", "javascript:", "style", "onclick", "onerror"))
-    assert title == "failure: ci · Coterie"
+    assert re.fullmatch(r"failure: ci #\d+ · Coterie", title)
 
 
 def test_log_supports_folding_search_and_line_links(daemon: DaemonProcess, chromium: Browser, failed_run: str) -> None:

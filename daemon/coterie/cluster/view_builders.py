@@ -51,7 +51,11 @@ _HIDDEN_ROLES: Final = ("open", "lock")
 
 
 def build_run_view(
-    replica: ReplicaQueries, run: Run, steps: Mapping[Cid, str], now: float = 0.0, trigger: PlannedTrigger | None = None
+    replica: ReplicaQueries,
+    run: Run,
+    steps: Mapping[Cid, str | None],
+    now: float = 0.0,
+    trigger: PlannedTrigger | None = None,
 ) -> RunView:
     """Build the view of a submitted run.
 
@@ -184,12 +188,17 @@ def _describe_pending_approval(view: TaskView, replica: ReplicaQueries, run: Run
 
 
 def _build_job_view(
-    view: TaskView, name: str, replica: ReplicaQueries, run: Run, steps: Mapping[Cid, str], now: float
+    view: TaskView, name: str, replica: ReplicaQueries, run: Run, steps: Mapping[Cid, str | None], now: float
 ) -> JobView:
     claim, done = view.state.claim, view.done
     concurrency_reason = _describe_concurrency_wait(view, replica, run)
     quorum_reason = replica.finality.get_wait_reason(run, view.spec.id)
-    running = view.status is None and view.state.phase == "claimed" and not quorum_reason
+    # A placeholder runs no steps. Of another job, only its machine knows whether its `if` has been evaluated.
+    may_be_skipped = view.spec.deferred or bool(
+        view.spec.conditional and claim and claim.author == replica.me and claim.cid not in steps
+    )
+    is_held = view.status is None and view.state.phase == "claimed" and not quorum_reason
+    running = is_held and not may_be_skipped
     started = None
     if done is not None:
         started = format_rfc3339(done.op.started_ms)
@@ -200,14 +209,14 @@ def _build_job_view(
     reuse = replica.runs.find_reuse_record(run, view.spec.id) if done else None
     visible_claim = claim if running or done is not None else None
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
-    rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)
+    rejections = () if is_held or view.status is not None else find_rejections(view.spec, replica, run)
     attempts = build_attempt_views(run, view, replica)
     pauses = list_task_pauses(replica, run, view.spec.id) if running else ()
     return JobView(
         id=view.spec.id,
         job=view.spec.job,
         name=name,
-        status="waiting" if concurrency_reason or approvers or quorum_reason else _get_job_status(view),
+        status="waiting" if concurrency_reason or approvers or quorum_reason else _get_job_status(view, running),
         peer=original_claim.author if visible_claim and original_claim else None,
         attempt=visible_claim.op.attempt if visible_claim else 0,
         started_at=started,
@@ -272,11 +281,11 @@ def _describe_end_reason(view: TaskView) -> str:
     return f"{view.reason}; it is being stopped" if is_stopping else view.reason
 
 
-def _get_job_status(view: TaskView) -> JobStatus:
+def _get_job_status(view: TaskView, is_running: bool) -> JobStatus:
     if view.status is not None:
         return view.status
     if view.state.phase == "claimed":
-        return "running"
+        return "running" if is_running else "queued"
     return "queued" if view.ready else "waiting"
 
 

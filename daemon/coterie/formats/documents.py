@@ -975,6 +975,8 @@ class RunRowDocument(TypedDict):
     cancelled_by: NotRequired[str]
     cancelled_at: NotRequired[str | None]
     shown_jobs: NotRequired[dict[str, int] | None]
+    run_number: NotRequired[int]
+    is_rollback: NotRequired[bool]
     schema: Literal["coterie.run-row/1"]
 
 

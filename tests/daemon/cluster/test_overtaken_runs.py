@@ -6,11 +6,13 @@ from dataclasses import asdict
 from pathlib import Path
 
 import pytest
+from pydantic_core import to_jsonable_python
 
 from coterie.cli.render.insights import format_pending_deployments
 from coterie.cli.render.run_list import describe_row
-from coterie.cli.runs.status import should_suggest_rerun
+from coterie.cli.runs.status import print_run, should_suggest_rerun
 from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.overview.views import RunRow
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.submission import ForgeOrder
@@ -140,3 +142,22 @@ async def test_a_list_gives_the_reason_of_a_superseded_run(tmp_path: Path) -> No
         reason = describe_row(asdict(await OverviewService(node.service).get_row(old))).failure
         assert reason.startswith("superseded by")
         assert new in reason
+
+
+async def test_only_a_rerun_that_deploys_after_a_newer_run_is_a_rollback(tmp_path: Path, capsys) -> None:
+    async def rerun(job: str) -> RunRow:
+        node.peer_harness.wall_ms += 1
+        await node.wait_for_status(run := (await node.service.rerun(old, RerunRequest(job=job))).run, "success")
+        return await overview.get_row(run)
+
+    async with start(tmp_path) as node:
+        overview = OverviewService(node.service)
+        await node.wait_for_status(old := await submit(node), "success")
+        repeated = await rerun("ship")
+        node.peer_harness.wall_ms += 1
+        await node.wait_for_status(new := await submit(node), "success")
+        rows = [repeated, await rerun("lint"), await rerun("ship"), await overview.get_row(new)]
+        assert [(row.run_number, row.is_rollback) for row in rows] == [(1, False), (1, False), (1, True), (2, False)]
+        assert not (await OverviewService(node.service).get_row(repeated.run)).is_rollback
+        print_run(to_jsonable_python(node.service.run(rows[2].run)), {key(1).peer_id: "desk"}, row=asdict(rows[2]))
+        assert "push, rollback by desk" in capsys.readouterr().out

@@ -17,7 +17,7 @@ from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.clock.ops import RunFacts, RunId, Status, Submit, TriggerKey
+from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit, TriggerKey
 from coterie_protocols.clock.reuse import ReuseRecord
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import derive_chain_id
@@ -435,3 +435,15 @@ async def test_a_late_run_that_yielded_is_not_the_latest_result(
     recorded = RepositoryView("", "github.com/a/b", (), "main", 0, None, "", pull_requests=(7,))
     [summary] = (await OverviewService(service).summarize_repositories([recorded])).repositories
     assert (summary.status or summary.pull_requests[0].run.status) == shown
+
+
+async def test_the_attempts_of_a_run_are_one_row_across_pages(history: RunHistory) -> None:
+    first, other = history.run(make_branch_submit("main"), "failure"), history.run(make_branch_submit("dev"), "success")
+    second = history.run(make_branch_submit("main", rerun=Rerun(first, attempt=2)), "failure")
+    third = history.run(make_branch_submit("main", rerun=Rerun(first, attempt=3)), "success")
+    overview = history.overview()
+    assert await list_run_ids(overview) == [third, second, other, first]
+    assert await list_run_ids(overview, latest_attempts=True) == [third, other]
+    assert (await overview.list_rows(RunFilter(latest_attempts=True), third, 1)).next is None
+    assert await list_run_ids(overview, latest_attempts=True, status="failure") == []
+    assert await list_run_ids(overview, latest_attempts=True, text=first[:12]) == [first]

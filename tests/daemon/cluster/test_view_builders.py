@@ -37,7 +37,7 @@ class RunScenario:
         self.history, self._labels, self._slots = EventBuilder(), labels, slots
         self.history.join(2, slots=slots, labels=labels)
         self.run = run_of(self.history.write(1, op))
-        self.steps: dict[str, str] = {}
+        self.steps: dict[str, str | None] = {}
 
     def claim(self, task: str = "t", author: int = 2, attempt: int = 1, after: Event | None = None) -> Event:
         return self.history.write(author, claim(self.run, task, attempt, after), time_ms=60_000)
@@ -467,3 +467,19 @@ def test_only_a_cancel_before_the_last_result_changes_the_conclusion(status: str
     runs = scenario.make_harness().replica.runs
     run = runs.get(scenario.run)
     assert (runs.get_status(run), runs.get_event_conclusion(run)) == (status, "cancelled" if is_in_time else status)
+
+
+def test_a_job_is_not_running_until_its_condition_holds() -> None:
+    scenario = RunScenario(submit(spec("t", conditional=True)))
+    claimed = scenario.claim(author=1)
+    job = scenario.build_job_view()
+    assert (job.status, job.peer, job.started_at) == ("queued", None, None)
+    scenario.steps[claimed.cid] = None
+    assert scenario.build_job_view().status == "running"
+
+
+def test_a_placeholder_has_the_name_of_its_job_and_never_runs() -> None:
+    scenario = RunScenario(submit(spec("t (...)", job="t", deferred=True)))
+    scenario.claim("t (...)")
+    job = scenario.build_job_view("t (...)")
+    assert (job.name, job.status) == ("t", "queued")

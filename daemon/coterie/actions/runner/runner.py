@@ -84,7 +84,7 @@ class LocalRunner:
         self._single_jobs: set[Cid] = set()
 
     async def run(
-        self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
+        self, task: StartTask, log: LogWriter, report: Callable[[str | None], None], store: ArtifactStore
     ) -> TaskResult:
         """Run a task and return its result. On cancellation, kill the whole process tree before exiting.
 
@@ -275,7 +275,7 @@ class _TaskObserver:
     """
 
     def __init__(
-        self, log: LogWriter, report: Callable[[str], None], wall_ms: Callable[[], int], is_single_job: bool
+        self, log: LogWriter, report: Callable[[str | None], None], wall_ms: Callable[[], int], is_single_job: bool
     ) -> None:
         self.reports: list[JobReport] = []
         self.records = StepRecords(wall_ms)
@@ -297,8 +297,7 @@ class _TaskObserver:
     def on_job_started(self, job: MatrixJob) -> None:
         """Record the job's start time."""
         self._started_ms[job.id] = self._wall_ms()
-        if not self._is_task(job):
-            self._report(job.id)
+        self._report(None if self._is_task(job) else job.id)
 
     def on_step_started(self, job: MatrixJob, title: str, depth: int) -> None:
         """Record the start of a top-level step, and report it if the task is a single job."""

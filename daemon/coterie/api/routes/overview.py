@@ -66,6 +66,7 @@ def _add_list_routes(routes: Routes, overview: OverviewQueries) -> None:
         commit: FilterText = "",
         since_ms: int | None = None,
         until_ms: int | None = None,
+        latest_attempts: bool = False,
         before: FilterText = "",
         limit: Annotated[int, Query(ge=1, le=ROWS_MAX)] = 50,
     ) -> views.RunRowsView:
@@ -73,7 +74,7 @@ def _add_list_routes(routes: Routes, overview: OverviewQueries) -> None:
         run_filter = RunFilter(
             status, workflow, branch, tag, text, repository, ref, event, actor, commit, since_ms, until_ms
         )
-        return await overview.list_rows(run_filter, before, limit)
+        return await overview.list_rows(run_filter._replace(latest_attempts=latest_attempts), before, limit)
 
     @routes.get("/v1/runs/{run}", DASHBOARD, LINK, READER)
     async def row(run: str) -> views.RunRow:

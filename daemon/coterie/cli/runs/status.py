@@ -177,6 +177,8 @@ def print_run(
         requester = flatten_line(row["requested_by"])
     submitter = " on this machine" if not run["submitter"] else f" by {requester}" if requester else ""
     event = format_trigger(run.get("occasion")) or run["event"]
+    if run.get("rerun_of"):  # the requester did not cause the event
+        event += ", rollback" if row and row.get("is_rollback") else ", rerun"
     status = format_status(get_run_conclusion(run)) + format_finality(run)
     print_text(
         wrap_to_terminal(

@@ -68,6 +68,7 @@ class CommitInfo(NamedTuple):
     """The ID of the commit's tree, which only the payload of a push has."""
     untrusted: UntrustedOrigin = ""
     """Where the commit, or the pull request that the event is about, comes from if it is not trusted."""
+    run_number: int = 0
 
     @property
     def url(self) -> str:
@@ -104,6 +105,7 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
         tuple(_describe_commit(commit, links) for commit in pushed if isinstance(commit, dict)),
         get_string_at(payload, "head_commit", "tree_id") if get_string_at(payload, "head_commit", "id") == sha else "",
         find_untrusted_origin("pull_request" if "pull_request" in payload else "push", payload, git),
+        int(git.run_number) if re.fullmatch(r"[0-9]{1,15}", git.run_number) else 0,
     )
 
 

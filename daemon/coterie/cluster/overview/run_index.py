@@ -13,6 +13,7 @@ import trio
 from coterie.cluster.diagnosis.run_results import get_reported_status
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.views import RunRow
+from coterie.cluster.views import RUN_CHARS_SHOWN
 from coterie.formats.short_names import matches_path, matches_status, matches_tail
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie_protocols.clock.ops import RunId
@@ -21,6 +22,7 @@ from coterie_protocols.errors import NotFound
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.runs.run import Run, RunStatus
+from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 from coterie_protocols.scheduling.runs.run_summary import Conclusion, RunOrigin
 
 NAMES_MAX: Final = 100
@@ -55,6 +57,12 @@ def _is_visible(run: Run) -> bool:
     return (is_visible := _VISIBLE_RUNS.get()) is None or is_visible(run)
 
 
+def parse_pull_request(ref: str) -> int:
+    """Return the number of the pull request whose merge commit has this ref, or 0."""
+    match = _PULL_REQUEST_REF.fullmatch(ref)
+    return int(match[1]) if match else 0
+
+
 class RunFilter(NamedTuple):
     """The filters for a run list. An empty string matches everything. `workflow` and `text` are case-insensitive.
 
@@ -76,6 +84,8 @@ class RunFilter(NamedTuple):
     """A prefix of the SHA of the commit that ran or that was pushed."""
     since_ms: int | None = None
     until_ms: int | None = None
+    latest_attempts: bool = False
+    """Whether to omit the attempts that a rerun has followed, unless `text` is their ID."""
 
 
 class FilterOptions(NamedTuple):
@@ -132,9 +142,7 @@ class IndexEntry:
 
     @property
     def pull_request(self) -> int:
-        """The number of the pull request whose merge commit runs, or 0."""
-        match = _PULL_REQUEST_REF.fullmatch(self.origin.ref)
-        return int(match[1]) if match else 0
+        return parse_pull_request(self.origin.ref)
 
     def needs_commit(self, filter_: RunFilter) -> bool:
         """Return whether the filter depends on the run's plan."""
@@ -230,7 +238,21 @@ class RunIndex:
         entries, name = self.iter_newest(before), filter_.repository.lower()
         if name and any(entry.repository == name and _is_visible(entry.run) for entry in self._runs.entries.values()):
             entries = (entry for entry in entries if entry.repository == name)
+        if filter_.latest_attempts:
+            reruns = ((rerun.attempt, entry.run) for entry in self.iter_newest() if (rerun := entry.origin.rerun))
+            latest = {self._identify(run): run.id for _, run in sorted(reruns, key=lambda item: (item[0], item[1].id))}
+            entries = (
+                entry
+                for entry in entries
+                if latest.get(self._identify(entry.run)) in (None, entry.run.id)
+                or filter_.text in (entry.run.id, entry.run.id[:RUN_CHARS_SHOWN])
+            )
         return (entry for entry in entries if entry.matches(filter_))
+
+    def _identify(self, run: Run) -> tuple[object, ...]:
+        """Return what the attempts of a run share. A debug rerun is not a result, so it never hides one."""
+        assert run.origin is not None, "only submitted runs are listed"
+        return get_first_run(self._queries.get_original(run)), run.origin.file, run.origin.is_trial
 
     def get_filter_options(self) -> FilterOptions:
         """Return the workflows, branches, tags and repositories of the newest runs."""

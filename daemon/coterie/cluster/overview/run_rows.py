@@ -16,6 +16,7 @@ from coterie.cluster.overview.commits import CommitInfo, read_commit, read_input
 from coterie.cluster.overview.failures import WAIT_S, FailureCache
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import RunRow
+from coterie.cluster.runs.rollbacks import is_rollback
 from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
@@ -125,6 +126,8 @@ class RunRowBuilder:
             cancelled_by=self._replica.members.get_name(PeerId(run.cancelled_by)) if run.cancelled_by else "",
             cancelled_at=run.cancelled_at,
             person=run.person.login if run.person else "",
+            run_number=commit.run_number,
+            is_rollback=is_rollback(entry.run, self._replica.runs),
         )
         if (
             run.ended_at is not None

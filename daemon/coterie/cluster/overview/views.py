@@ -108,6 +108,10 @@ class RunRow:
     cancelled_at: str | None = None
     shown_jobs: Mapping[str, int] | None = None
     """Like `jobs`, without the callers of reusable workflows whose jobs are counted."""
+    run_number: int = 0
+    """`github.run_number`, or 0 while no reachable member has the run's plan."""
+    is_rollback: bool = False
+    """Whether this is a rerun that deploys to an environment to which a newer run has deployed."""
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

@@ -1,11 +1,12 @@
 """The names under which people see the jobs of a run. Commands and routes identify a job by its ID.
 
-A job is shown by ID with `--placement run`, and as `ID (...)` until its matrix or environment is evaluated.
+A job is shown by ID with `--placement run`. Only an ID has the suffix ` (...)` of a job that is yet to be expanded.
 """
 
 from collections import Counter
 from collections.abc import Sequence
 
+from coterie.formats.short_names import hide_placeholder
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.scheduling.runs.run import Run
@@ -28,9 +29,9 @@ def name_tasks(run: Run, specs: Sequence[TaskSpec]) -> dict[str, str]:
 
 
 def _format_id(spec: TaskSpec) -> str:
-    """Return a task's ID. The only placeholder that has matrix values is a gate, so its suffix is spelled out."""
+    """Return the ID of a task's job. The only placeholder that has matrix values is a gate, and its name says so."""
     job = strip_placeholder(spec.id)
-    return job + GATE_SUFFIX if spec.deferred and job not in (spec.id, spec.job) else spec.id
+    return job + GATE_SUFFIX if spec.deferred and job not in (spec.id, spec.job) else hide_placeholder(spec.id)
 
 
 def _list_path(run: Run, spec: TaskSpec) -> tuple[TaskSpec, ...]:

@@ -161,7 +161,7 @@ class Peer:
         self._idle = trio.Event()
 
     @property
-    def steps(self) -> Mapping[Cid, str]:
+    def steps(self) -> Mapping[Cid, str | None]:
         """The current step of each task running on this machine, by claim."""
         return self._tasks.steps
 

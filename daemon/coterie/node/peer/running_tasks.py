@@ -58,8 +58,8 @@ class RunningTasks:
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
     artifacts_across_repositories: bool = False
-    steps: dict[Cid, str] = field(default_factory=dict[Cid, str])
-    """The current step of each task."""
+    steps: dict[Cid, str | None] = field(default_factory=dict[Cid, str | None])
+    """The current step of each task, or None if its `if` holds and it has not reached its first step."""
     _scopes: dict[Cid, trio.CancelScope] = field(default_factory=dict[Cid, trio.CancelScope])
     _tasks: dict[Cid, StartTask] = field(default_factory=dict[Cid, StartTask])
     _stops: dict[Cid, StopTask] = field(default_factory=dict[Cid, StopTask])
@@ -242,11 +242,12 @@ class RunningTasks:
         if task.worker is not None:
             return await self.workers.run(task)
 
-        def report(step: str) -> None:
-            if task.claim not in self.steps:  # the run may have been cancelled while the blobs were fetched
-                self.forward_cancellations(task.run, runner)
-            self._preparing.discard(task.claim)
-            self.steps[task.claim] = step.encode(errors="replace").decode()  # `fromJSON` can yield a lone surrogate
+        def report(step: str | None) -> None:
+            if self.steps.setdefault(task.claim, None) is None and step is not None:
+                self.forward_cancellations(task.run, runner)  # the run may have been cancelled during the preparation
+                self._preparing.discard(task.claim)
+            if step is not None:  # `fromJSON` can yield a lone surrogate
+                self.steps[task.claim] = step.encode(errors="replace").decode()
             self.changes.notify(task.run)
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:

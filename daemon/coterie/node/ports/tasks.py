@@ -69,12 +69,13 @@ class Runner(Protocol):
     """An executor of tasks on this machine."""
 
     async def run(
-        self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
+        self, task: StartTask, log: LogWriter, report: Callable[[str | None], None], store: ArtifactStore
     ) -> TaskResult:
         """Run all steps and return the result. If cancelled, kill the whole process tree before returning.
 
         Every blob that the task references is present. `report` is called with the name of each step (or job) as it
-        starts. Artifacts and caches are added to `store` and are not part of the result.
+        starts, and before that with None once a single job's `if` holds. Artifacts and caches are added to `store` and
+        are not part of the result.
         """
         ...
 

@@ -142,7 +142,7 @@ async def test_cancelling_kills_and_removes_everything_promptly(harness: RunnerH
     task = harness.make_task(make_single_job_workflow(steps))
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(harness.runner.run, task, harness.log, harness.reported_steps.append, harness.store)
+            nursery.start_soon(harness.runner.run, task, harness.log, harness.reports.append, harness.store)
             await harness.log.wait_for("ready-2")
             nursery.cancel_scope.cancel()
     assert list(harness.work_dir.iterdir()) == []
@@ -187,7 +187,7 @@ async def test_large_output_uses_constant_memory(harness: RunnerHarness, tmp_pat
     before = process.memory_info().rss
     with trio.fail_after(60):
         async with logs.open(RUN, "it", 1) as log:
-            result = await harness.runner.run(task, log, harness.reported_steps.append, harness.store)
+            result = await harness.runner.run(task, log, harness.reports.append, harness.store)
     assert result.status == "success"
     assert process.memory_info().rss - before < 20_000_000
     path = logs.find_finished(RUN, "it", 1)
@@ -233,7 +233,7 @@ async def test_step_that_ignores_signals_is_killed_after_the_grace_period(tmp_pa
         make_single_job_workflow("- run: trap '' INT TERM; echo ready-$((1+1)); while :; do sleep 1; done")
     )
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(harness.runner.run, task, harness.log, harness.reported_steps.append, harness.store)
+        nursery.start_soon(harness.runner.run, task, harness.log, harness.reports.append, harness.store)
         await harness.log.wait_for("ready-2")
         started_at = trio.current_time()
         nursery.cancel_scope.cancel()

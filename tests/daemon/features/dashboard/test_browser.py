@@ -13,6 +13,7 @@ from coterie.cluster.overview.insights.views import DeploymentsView, WaitingDepl
 from coterie.cluster.overview.views import BreakageView, CommitView, RepositorySummariesView, RepositorySummary, RunRow
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import AttemptView
+from support import fake_overview
 from support.browser import Browser
 from support.dashboard_harness import DashboardClient, serve_dashboard
 from support.fake_daemon import PEER, RUN, T0, FakeDaemon, make_job_view, make_run_view
@@ -275,6 +276,27 @@ def test_provisional_result_is_labelled(chromium: Browser, tmp_path: Path) -> No
     with serve_dashboard(daemon, tmp_path) as address:
         labels = chromium.visit(address(), script, ["/", "/runs", f"/runs/{RUN}"])
     assert labels == ["provisional"] * 3
+
+
+def test_a_run_has_a_number_a_kind_and_labelled_facts(
+    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_row = fake_overview._make_run_row
+    changes = {"workflow": "CI", "run_number": 42, "run_attempt": 2, "is_rollback": True, "requested_by": "bert"}
+    monkeypatch.setattr(fake_overview, "_make_run_row", lambda run: replace(make_row(run), **changes))
+    daemon = FakeDaemon()
+    daemon.run_views = {RUN: replace(make_run_view(), finality="final", rerun_of="b" * 26, run_attempt=2)}
+    script = """
+        const row = await page.locator(".runs tbody tr").innerText();
+        await page.getByRole("link", { name: "CI #42" }).click();
+        await page.getByRole("heading", { name: "CI #42" }).waitFor();
+        return [row, await page.locator("main").innerText(), await page.locator(".facts dt").allInnerTexts()];
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        row, run, labels = chromium.visit(address(), script, path="/runs")
+    assert ("CI #42 rollback" in row, "attempt 2 by bert" in row) == (True, True)
+    assert ("rollback" in run, "by bert" in run, "final" in run) == (True, True, False)
+    assert labels == ["Workflow", "Event", "Branch", "Commit", "Started", "Duration", "Attempt", "Run ID"]
 
 
 def test_long_machine_list_is_truncated_and_searchable(chromium: Browser, tmp_path: Path) -> None:

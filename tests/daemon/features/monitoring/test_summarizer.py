@@ -1,9 +1,11 @@
 """Tests for the summary of a failed run: the step, its error annotation or last log lines, and a command."""
 
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.views import JobStepsView, JobTestsView, StepView
 from coterie.features.monitoring.notifications.notification import JOBS_MAX, build_change_notification
 from coterie.features.monitoring.notifications.result_changes import ResultChange, WorkflowSubject
@@ -94,3 +96,18 @@ async def test_a_job_that_never_ran_shows_its_reason():
 async def test_a_fixed_workflow_needs_no_explanation():
     change = await summarize(make_job_view("test"), result="fixed")
     assert (change.heading, change.jobs) == ("ci.yml is fixed on main", ())
+
+
+@pytest.mark.parametrize(
+    ("commit", "heading"),
+    [
+        (CommitInfo(title="Round\r\nBcc: \x1b[2Jall", pull_request=7), "failed on pull request #7: Round Bcc: all"),
+        (CommitInfo(), "failed on pull request #7"),
+    ],
+)
+async def test_a_pull_request_is_named_by_its_number_and_title(commit, heading):
+    daemon, subject = FakeDaemon(), SUBJECT._replace(ref="refs/pull/7/merge")
+    daemon.run_views = {RUN: replace(make_run_view(RUN, "failure", ()), event="pull_request", workflow="CI")}
+    details = Mock(fetch_commit=AsyncMock(return_value=commit), get_url=str)
+    change = await ChangeSummarizer(daemon, str, details).summarize(ResultChange(subject, RunId(RUN), "failed"))
+    assert build_change_notification("1", "home", "desk", [change], 0, 0).title == f"CI {heading}"

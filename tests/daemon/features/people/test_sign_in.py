@@ -3,6 +3,7 @@
 import re
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -26,6 +27,7 @@ from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import TryLater
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.notes import SIGN_OUTS_TOPIC_PREFIX
+from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder, key
 from support.assembly import get_all_routes
@@ -97,6 +99,32 @@ async def test_lists_counts_and_filters_cover_only_readable_runs(web: WebHarness
     for path in (f"/v1/runs?before={hidden}", f"/v1/workflows/{unpushed}", f"/v1/workflows/{own}/../{hidden}"):
         assert (await web.browser.get(path)).status_code == 404
     assert len(web.overview._index.get_filter_options().repositories) == 2
+
+
+async def test_a_short_id_is_resolved_among_the_readable_runs(web: WebHarness, autojump_clock: MockClock) -> None:
+    async def get(path: str) -> tuple[int, str]:
+        autojump_clock.jump(0.5)  # stay within the rate limit
+        response = await web.browser.get(path)
+        return response.status_code, response.json().get("run", response.text)
+
+    async def push_namesakes(repository: Repository, runs: dict[str, str]) -> tuple[str, str]:
+        """Push until a new run's ID has the first character of one in `runs`."""
+        while (run := await web.push(repository, text=f"{WORKFLOW_TEXT}# {next(numbers)}"))[0] not in runs:
+            if repository is APP:
+                runs[run[0]] = run
+        return runs[run[0]], run
+
+    numbers, own = count(), dict[str, str]()
+    twin, _ = await push_namesakes(APP, own)
+    del own[twin[0]]
+    while not own:
+        own = {run[0]: run for run in [await web.push(text=f"{WORKFLOW_TEXT}# {next(numbers)}")] if run[0] != twin[0]}
+    visible, hidden = await push_namesakes(HIDDEN, own)
+    await web.sign_in()
+    for path in ("/v1/runs/{}", "/v1/workflows/{}"):
+        assert await get(path.format(visible[:12])) == await get(path.format(visible[0])) == (200, visible)
+        assert await get(path.format(hidden[:12])) == await get(path.format("0" * 12))
+    assert "2 runs have an ID that starts like this" in (await get(f"/v1/runs/{twin[0]}"))[1]
 
 
 async def test_a_repository_does_not_inherit_the_runs_of_its_namesake(web: WebHarness) -> None:

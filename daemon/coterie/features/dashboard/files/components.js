@@ -203,6 +203,15 @@ export const getRunStatus = ({ status, jobs }) => {
 /** Return a job's name without the " (...)" suffix that marks an unexpanded matrix. */
 export const getJobName = (id) => id.replace(/ \(\.\.\.\)$/, "");
 
+/** Return the name of a row's run, such as "CI #42". The number is unknown while no reachable machine has the run's plan. */
+export const getRunName = ({ workflow, run_number: number }) => (number ? `${workflow} #${number}` : workflow);
+
+/** A label for a row whose run is not an ordinary result of its commit. */
+export function RunKind({ row }) {
+  const kind = row.is_debug ? "debug run" : row.is_shadow ? "shadow run" : row.is_trial ? "trial run" : row.is_rollback ? "rollback" : "";
+  return kind ? html` <span class="own-label">${kind}</span>` : null;
+}
+
 /** Shorten a run or execution ID to a prefix that identifies it. */
 export const shortenRunId = (run) => run.slice(0, run.startsWith("ex-") ? EXECUTION_CHARS : RUN_CHARS);
 

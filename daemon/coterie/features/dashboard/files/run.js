@@ -3,7 +3,7 @@
 import { withSession, useLiveQuery } from "./api.js";
 import { IS_REMOTE, LINK, useLocation, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, ErrorMessage, Provisional, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
+  RelativeTime, Button, Duration, ErrorMessage, Provisional, RunKind, Status, formatCount, html, buildJobPath, getRunName, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Breakage, Commit, ForgeLink, Request } from "./context.js";
 import { PendingDeployments } from "./deployments.js";
@@ -36,7 +36,7 @@ export function RunPage({ run: id, job: jobId }) {
   const { steps, tests, isLoaded } = useSteps(path, data, jobId);
   const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(data.jobs, steps) }, [data, steps]);
   const job = run?.jobs.find((candidate) => candidate.id === jobId) ?? (data && findJob(data.jobs, jobId)); // only `data` has callers
-  useTitle(run, job ? getFullName(job) : jobId);
+  useTitle(run, row, job ? getFullName(job) : jobId);
   if (!run) return error ? html`<h1>Run ${shortenRunId(id)}</h1><${ErrorMessage} error=${error} />` : null;
   const pageProps = { run, row, getPeerName, steps, localPeer: IS_REMOTE ? SIGNED_IN_APPROVER : status?.peer };
   const mayExist = !run.ended_at || run.jobs.some((other) => other.job === jobId); // a job that is yet to be planned, or a matrix
@@ -68,31 +68,31 @@ function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
 }
 
 function RunHeader({ run, row, getPeerName }) {
-  const name = row?.title || run.workflow;
   const ref = row?.branch || row?.tag;
-  const starter = run.person?.login || row?.actor || row?.requested_by;
+  const starter = run.person?.login || (!run.rerun_of && row?.actor) || row?.requested_by;
+  const facts = {
+    Repository: row?.repository && html`<${RunFilter} repository=${row.repository} />`,
+    Workflow: html`<${RunFilter} workflow=${run.workflow} />`,
+    Event: run.is_trial && !run.is_debug && !run.is_shadow ? `${run.event} with uncommitted changes` : run.event,
+    [row?.branch ? "Branch" : "Tag"]: ref && html`<${RunFilter} ...${{ [row.branch ? "branch" : "tag"]: ref }} />`,
+    "Pull request": (row?.pull_request || row?.pull_request_url)
+      && html`<${ForgeLink} url=${row.pull_request_url}>${row.pull_request ? `#${row.pull_request}` : ""} ${row.head_branch}<//>`,
+    Commit: row?.commit && html`<${Commit} sha=${row.head || row.commit} url=${row.commit_url} />`,
+    Started: html`<${RelativeTime} at=${run.submitted_at} />${starter ? ` by ${starter}` : ""}`,
+    Duration: html`<${Duration} from=${run.submitted_at} to=${run.ended_at} />`,
+    Cancelled: run.cancelled_by
+      && html`<span title=${run.cancel_reason}><${RelativeTime} at=${run.cancelled_at} /> by ${run.cancelled_by_person?.login ?? getPeerName(run.cancelled_by)}</span>`,
+    Attempt: run.rerun_of && html`${run.run_attempt}, rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a>`,
+    "Run ID": html`<code title=${run.run}>${shortenRunId(run.run)}</code>`,
+  };
   return html`
     <div class="head">
-      <h1>${name}</h1>
+      <h1>${getRunName(row ?? run)}${row?.title && row.title !== run.workflow ? html` <span class="subject">${row.title}</span>` : null}</h1>
+      <${RunKind} row=${{ ...run, is_rollback: row?.is_rollback }} />
       <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /><${Provisional} when=${run.finality === "provisional"} /></span>
       <${Actions} run=${run} row=${row} />
     </div>
-    <ul class="facts">
-      ${row?.repository ? html`<li><${RunFilter} repository=${row.repository} /></li>` : null}
-      ${run.finality === "final" ? html`<li title="This result can no longer change">final</li>` : null}
-      ${row?.workflow && row.workflow !== name ? html`<li><${RunFilter} workflow=${row.workflow} /></li>` : null}
-      <li>${run.is_debug ? `debug run of ${run.event}` : run.is_shadow ? `shadow run of ${run.event}` : run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
-      ${ref ? html`<li><${RunFilter} ...${{ [row.branch ? "branch" : "tag"]: ref }} /></li>` : null}
-      ${row?.pull_request || row?.pull_request_url
-        ? html`<li><${ForgeLink} url=${row.pull_request_url}>${row.head_branch} ${row.pull_request ? `#${row.pull_request}` : "(pull request)"}<//></li>`
-        : null}
-      ${row?.commit ? html`<li><${Commit} sha=${row.head || row.commit} url=${row.commit_url} /></li>` : null}
-      <li><${RelativeTime} at=${run.submitted_at} />${starter ? ` by ${starter}` : ""}</li>
-      <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
-      ${run.cancelled_by ? html`<li title=${run.cancel_reason}>cancelled by ${run.cancelled_by_person?.login ?? getPeerName(run.cancelled_by)} <${RelativeTime} at=${run.cancelled_at} /></li>` : null}
-      ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}
-      <li><code title=${run.run}>${shortenRunId(run.run)}</code></li>
-    </ul>
+    <dl class="facts">${Object.entries(facts).map(([name, value]) => (value ? html`<div key=${name}><dt>${name}</dt><dd>${value}</dd></div>` : null))}</dl>
     ${run.duplicate_of
       ? html`<p>This run is a duplicate. The run that counts for the same event is <a href=${buildJobPath(run.duplicate_of)}><code>${shortenRunId(run.duplicate_of)}</code></a>.</p>`
       : null}
@@ -160,8 +160,8 @@ function JobNotFound({ run, job }) {
     <p>This run has ${formatCount(run.jobs.length, "job")}: <a href=${buildJobPath(run.run)}>view all</a>.</p>`;
 }
 
-function useTitle(run, job) {
-  const title = run ? `${job ? `${job} · ` : ""}${run.status}: ${run.workflow}` : "Run";
+function useTitle(run, row, job) {
+  const title = run ? `${job ? `${job} · ` : ""}${run.status}: ${getRunName(row ?? run)}` : "Run";
   useEffect(() => {
     document.title = `${title} · Coterie`;
   }, [title]);

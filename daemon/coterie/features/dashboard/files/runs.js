@@ -3,8 +3,8 @@
 import { useLiveQuery } from "./api.js";
 import { IS_REMOTE, navigate, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, Status, formatCount, html,
-  buildJobPath, getRunStatus, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
+  RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, RunKind, Status, formatCount, html,
+  buildJobPath, getRunName, getRunStatus, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { RerunButton, cancel } from "./actions.js";
 
@@ -15,16 +15,25 @@ const FILTERS = ["repository", "status", "workflow", "branch", "tag", "text", "r
 
 export function Page({ query }) {
   const filters = Object.fromEntries(FILTERS.map((name) => [name, query.get(name) ?? ""]));
-  const before = query.get("before");
-  const result = useLiveQuery(withQuery("/v1/runs", { ...filters, before }));
-  const { path, data } = useLastLoaded(result);
-  const filtered = FILTERS.some((name) => filters[name]);
   const mayWrite = useWriteAccess();
   return html`
     <div class="head"><h1>Runs</h1>${mayWrite() ? html`<p class="buttons"><a href="/schedules">Run a workflow</a></p>` : null}</div>
-    <${Filters} filters=${filters} names=${data ?? {}} />
+    <${RunList} ...${filters} before=${query.get("before")} hasFilters />`;
+}
+
+/**
+ * A page of runs, with one row for all attempts of each. The other props are FILTERS, such as `repository`. Older runs
+ * are on the Runs page.
+ */
+export function RunList({ before = null, limit = null, hasFilters = false, ...filters }) {
+  const result = useLiveQuery(withQuery("/v1/runs", { ...filters, before, limit, latest_attempts: true }));
+  const { path, data } = useLastLoaded(result);
+  const filtered = hasFilters && FILTERS.some((name) => filters[name]);
+  const mayWrite = useWriteAccess();
+  return html`
+    ${hasFilters ? html`<${Filters} filters=${filters} names=${data ?? {}} />` : null}
     <${ErrorMessage} error=${result.error} />
-    ${data?.rows.length ? html`<${Table} key=${path} rows=${data.rows} stale=${!result.data} mayWrite=${mayWrite} />` : null}
+    ${data?.rows.length ? html`<${Table} key=${path} rows=${data.rows} stale=${!result.data} mayWrite=${mayWrite} showsRepository=${hasFilters || !filters.repository} />` : null}
     ${data && !data.rows.length ? html`<${NoRuns} filtered=${filtered} />` : null}
     <nav class="pages" aria-label="Older and newer runs">
       ${before ? html`<a href=${withQuery("/runs", filters)}>Newest</a>` : null}
@@ -82,38 +91,38 @@ function NoRuns({ filtered }) {
   return html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">No runs yet.${IS_REMOTE ? "" : " Submit a workflow:"}<//>`;
 }
 
-function Table({ rows, stale, mayWrite }) {
+function Table({ rows, stale, mayWrite, showsRepository }) {
   const [visible, onMouseMove] = useStableRows(rows, "run");
   return html`<table class="runs" aria-busy=${stale} onMouseMove=${onMouseMove}>
     <${TableHead} names=${["Status", "Run", "Trigger", "Started", "Duration", null]} />
-    <tbody>${visible.map((row) => html`<${Row} key=${row.run} row=${row} maySubmit=${mayWrite(row.repository)} />`)}</tbody>
+    <tbody>${visible.map((row) => html`<${Row} key=${row.run} row=${row} maySubmit=${mayWrite(row.repository)} showsRepository=${showsRepository} />`)}</tbody>
   </table>`;
 }
 
-function Row({ row, maySubmit }) {
+function Row({ row, maySubmit, showsRepository }) {
   return html`<tr>
     <td><a class="plain" href=${buildJobPath(row.run)}><${Status} status=${getRunStatus(row)} /></a><${Provisional} when=${row.is_provisional} /></td>
     <td class="wide">
-      <a href=${buildJobPath(row.run)}><b>${row.workflow}</b></a> ${row.title === row.workflow ? null : row.title}
+      <a href=${buildJobPath(row.run)}><b>${getRunName(row)}</b></a><${RunKind} row=${row} /> ${row.title === row.workflow ? null : row.title}
       ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
       ${row.cancelled_by && row.status === "success" ? html`<p class="quiet-text">cancelled too late by ${row.cancelled_by} <${RelativeTime} at=${row.cancelled_at} /></p>` : null}
       ${row.obsolete_reason ? html`<p class="quiet-text">${row.obsolete_reason}</p>` : null}
       ${row.why ? html`<p class="quiet-text">${row.why}</p>` : null}
       ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
     </td>
-    <td class="origin"><${Trigger} row=${row} /></td>
+    <td class="origin"><${Trigger} row=${row} showsRepository=${showsRepository} /></td>
     <td class="when"><${RelativeTime} at=${row.submitted_at} /></td>
     <td class="when"><${Duration} from=${row.submitted_at} to=${row.ended_at} /></td>
     <td class="does"><${Actions} row=${row} maySubmit=${maySubmit} /></td>
   </tr>`;
 }
 
-function Trigger({ row }) {
+function Trigger({ row, showsRepository }) {
   const ref = row.branch || row.tag || (row.pull_request ? `${row.head_branch} #${row.pull_request}` : "");
-  return html`${row.repository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
+  return html`${row.repository && showsRepository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
     ${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.is_debug ? "debug run" : row.is_shadow ? "shadow run" : row.is_trial ? "trial run" : row.event} by ${row.person || row.actor || row.submitter}</span>`;
+    <span class="quiet-text">${row.run_attempt > 1 ? `attempt ${row.run_attempt} by ${row.requested_by}` : `${row.event} by ${row.person || row.actor || row.submitter}`}</span>`;
 }
 
 /** Format job progress, such as "2 of 5 jobs done, 1 running". */
@@ -125,7 +134,7 @@ function formatProgress(jobs) {
 
 function Actions({ row, maySubmit }) {
   if (mayCancel(row, maySubmit)) {
-    const confirmText = `Cancel this run of ${row.workflow}? Running jobs will be stopped.`;
+    const confirmText = `Cancel ${getRunName(row)}? Running jobs will be stopped.`;
     return html`<${Button} kind="quiet" confirmText=${confirmText} onPress=${() => cancel(row.run)}>Cancel<//>`;
   }
   if (!maySubmit || !row.ended_at || row.status === "success") return null;

@@ -75,6 +75,8 @@ class ChangeSummary:
     pull_request_url: str = ""
     person: str = ""
     """The login of the person who dispatched or reran the run."""
+    pull_request: int = 0
+    pull_request_title: str = ""
 
     @property
     def branch(self) -> str:
@@ -94,6 +96,9 @@ class ChangeSummary:
         """A one-line description of the change."""
         outcome = "succeeded" if self.is_revision and self.result == "fixed" else _OUTCOMES[self.result]
         label = " (provisional)" if self.is_provisional else ""
+        if self.pull_request:  # its title comes last, because any contributor can choose it
+            title = f": {self.pull_request_title}" if self.pull_request_title else ""
+            return f"{self.title} {outcome} on pull request #{self.pull_request}{label}{title}"
         return f"{self.title} {outcome}{f' on {self.branch}' if self.branch else ''}{label}"
 
 

@@ -13,6 +13,7 @@ from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_decisive_failures
 from coterie.cluster.interface import RunViews
 from coterie.cluster.overview.commits import CommitInfo, read_commit
+from coterie.cluster.overview.run_index import parse_pull_request
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
 from coterie.features.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
 from coterie.features.monitoring.notifications.result_changes import ResultChange, WorkflowSubject, build_subject
@@ -34,6 +35,7 @@ PAGE_LINES_MAX: Final = 40
 """The number of log lines per job in a pull request comment or behind a run link."""
 LINE_CHARS_MAX: Final = 300
 TEXT_CHARS_MAX: Final = 500
+TITLE_CHARS_MAX: Final = 100
 STEP_CHARS_MAX: Final = 60
 """The limit for step names. An unnamed step is named after its script, which can be long."""
 LOG_WAIT_S: Final = 5.0
@@ -96,6 +98,7 @@ class ChangeSummarizer:
         commit = await self.details.fetch_commit(change.run) if self.details else CommitInfo()
         steps = await self.daemon.fetch_steps(run.run, summaries=False) if failed else ()
         short_id, asks_only_people = run.run[:RUN_CHARS_SHOWN], approvers and all(map(name_forge_approver, approvers))
+        pull_request = commit.pull_request if run.event.startswith("pull_request") else 0
         return ChangeSummary(
             result=change.result,
             title=sanitize_line(run.workflow),
@@ -121,6 +124,8 @@ class ChangeSummarizer:
             waiting_job_name=sanitize_line(waiting_names or change.job),
             approvers=tuple(sanitize_line(name_approver(entry, self.get_member_name)) for entry in approvers),
             person=run.person.login if run.person else "",
+            pull_request=pull_request or parse_pull_request(change.subject.ref),
+            pull_request_title=truncate_to_fit(sanitize_line(commit.title), TITLE_CHARS_MAX) if pull_request else "",
         )
 
     async def _summarize_job(self, run: RunView, failure: JobFailure, is_detailed: bool) -> FailedJob:

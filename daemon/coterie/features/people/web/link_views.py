@@ -30,7 +30,7 @@ def show_run(run: RunView, withheld: Collection[str]) -> Document:
 
 
 def show_row(row: RunRow) -> Document:
-    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url")
+    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url run_number is_rollback")
 
 
 def show_steps(jobs: Iterable[JobStepsView], withheld: Collection[str]) -> list[Document]:

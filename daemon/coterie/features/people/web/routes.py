@@ -1,7 +1,7 @@
 """Serves run links and signed-in people those routes of the API that name them as an audience.
 
-A `{run}` in a path must be the whole ID of a run that the viewer can see. Handlers run inside `restrict_runs`, so the
-lists, counts and histories that they return consist of such runs only.
+A `{run}` in a path must name a run that the viewer can see, and only readers may shorten its ID. Handlers run inside
+`restrict_runs`, so the lists, counts and histories that they return consist of such runs only.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -44,6 +44,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.runs.run_numbers import find_runs
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.planning.inputs import DISPATCH
 
@@ -145,9 +146,24 @@ async def respond(backend: Backend, api: Api, viewer: Viewer, request: Request) 
         raise NotFound("this route is not available here")
     parameters = found[1]
     call = Call(backend, api.app, viewer, request, parameters.get("run", ""), parameters.get("job", ""))
+    if "run" in parameters and audience is READER and not call.can_see(call.run):
+        call = _expand_run_id(call, found[0])
     if "run" in parameters and not call.can_see(call.run):
         raise NotFound("this run does not exist, has expired, or is not visible to you")
     return await (_act(handle, call) if audience is WRITER else handle(call))
+
+
+def _expand_run_id(call: Call, route: Route) -> Call:
+    """Resolve a short ID among the visible runs. The path gets the whole ID, because the API searches all runs."""
+    matches = find_runs(call.run, (run for run in call.backend.replica.runs.all if call.viewer.can_see(run)))
+    if len(matches) > 1:
+        raise NotFound(f"{len(matches)} runs have an ID that starts like this", "use more characters of the ID")
+    if not matches:
+        return call
+    parts = call.request.scope["path"].split("/")
+    parts[route.path.split("/").index("{run}")] = matches[0].id
+    call.request.scope["path"] = "/".join(parts)
+    return replace(call, run=matches[0].id)
 
 
 async def _act(handle: Handler, call: Call) -> Application:

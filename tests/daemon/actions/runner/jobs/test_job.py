@@ -26,7 +26,7 @@ async def test_simple_job_succeeds(harness: RunnerHarness) -> None:
     result = await harness.run_steps("- run: echo hello")
     assert (result.status, result.reason) == ("success", "")
     assert result.started_ms <= result.ended_ms
-    assert harness.reported_steps == ["Run echo hello"]
+    assert harness.reports == [None, "Run echo hello"]
     group = harness.log.lines.index("##[group]Run echo hello")
     assert harness.log.lines[group + 1] == "echo hello"
     assert harness.log.lines[group + 2].endswith("/bash -e {0}")

@@ -2,7 +2,7 @@
 
 import { useLiveQuery } from "../api.js";
 import { IS_REMOTE } from "../router.js";
-import { Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
+import { Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, getRunName, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
 import { PendingDeployments } from "../deployments.js";
 import { Annotations } from "./annotations.js";
 import { buildShortNames, getFullName } from "./jobnames.js";
@@ -16,7 +16,7 @@ const NO_STEPS = [];
 export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
   const records = steps.get(job.id) ?? NO_STEPS;
   return html`
-    <p class="way"><a href=${buildJobPath(run.run)}>← ${row?.title || run.workflow}</a> <span class="quiet-text">${row?.repository}</span></p>
+    <p class="way"><a href=${buildJobPath(run.run)}>← ${getRunName(row ?? run)}</a> <span class="quiet-text">${[row?.title, row?.repository].filter(Boolean).join(" · ")}</span></p>
     <div class="head">
       <h1 title=${job.id}>${getFullName(job)}</h1>
       <span role="status"><${Status} status=${job.status} /></span>

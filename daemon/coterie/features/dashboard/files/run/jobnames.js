@@ -24,7 +24,7 @@ export function getMatrixTitle(matrixJobs) {
 
 /** Return a label for each job of a matrix: its own name, or else the values that not all combinations share. */
 export function buildMatrixLabels(matrixJobs) {
-  if (matrixJobs.some((job) => job.caller)) return new Map(matrixJobs.map((job) => [job, job.id.replace(`${job.caller} / `, "")]));
+  if (matrixJobs.some((job) => job.caller)) return new Map(matrixJobs.map((job) => [job, job.id.replace(`${job.caller} / `, "").replace(/ \(\.\.\.\)$/, "")]));
   if (getMatrixTitle(matrixJobs) === null) return new Map(matrixJobs.map((job) => [job, getFullName(job)]));
   const values = matrixJobs.map((job) => stripPlaceholder(job.id).slice(job.job.length + " (".length, -1).split(", "));
   const columns = values[0].length;

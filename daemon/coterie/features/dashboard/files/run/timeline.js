@@ -31,7 +31,7 @@ export function Timeline({ run, steps }) {
 function Row({ run, row, chart, name, steps }) {
   const { job, readyMs, startedMs, endedMs, hasStarted, isCritical } = row;
   const waited = startedMs - readyMs;
-  const tooltip = `${job.id}: ${job.status}, ${waited >= 1000 ? `waited ${formatMs(waited)}, ` : ""}ran ${formatMs(endedMs - startedMs)}`;
+  const tooltip = `${name}: ${job.status}, ${waited >= 1000 ? `waited ${formatMs(waited)}, ` : ""}ran ${formatMs(endedMs - startedMs)}`;
   return html`<li>
     <a href=${buildJobPath(run, job.id)} title=${tooltip}>
       <span class="name ${isCritical ? "last" : ""}"><${StatusIcon} kind=${job.status} /><span class="unseen">${job.status}: </span>
