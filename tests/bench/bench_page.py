@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,19 +17,27 @@ from bench.bench_catchup import store_events, write_history
 from bench.bench_idle import measure_usage
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import make_client, render_config, submit, testnet, wait_until, wait_until_finished
+from coterie.app.init_and_join import IDENTITY_FILE
 from coterie.app.testnet.processes import start_daemon, stop_daemons
 from coterie.client.calls.client import Client
 from coterie.features.dashboard.files import StaticFiles
+from coterie.node.network.identity_file import load_or_create_identity
+from coterie.node.store.blobs.file_blobs import FileBlobs
+from coterie.node.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.errors import UserError
 from support.browser import get_browser
 from support.dashboard_harness import DashboardClient
+from support.organization_history import Organization
 
 EVENTS: Final = {Effort.QUICK: 9_200, Effort.NORMAL: 92_000, Effort.LONG: 92_000}
 """A run has about nine events."""
 UPDATES: Final = {Effort.QUICK: 5, Effort.NORMAL: 15, Effort.LONG: 40}
 SAMPLE_S: Final = {Effort.QUICK: 8.0, Effort.NORMAL: 20.0, Effort.LONG: 60.0}
 LOG_BYTES: Final = {Effort.QUICK: 10_000_000, Effort.NORMAL: 100_000_000, Effort.LONG: 100_000_000}
+ORGANIZATION: Final = {Effort.QUICK: (30, 1_000), Effort.NORMAL: (200, 10_000), Effort.LONG: (200, 10_000)}
+"""The numbers of repositories and of runs."""
 PAGES: Final = 20
 READY_S: Final = 120.0
 SETTLING_S: Final = 6.0
@@ -47,6 +55,24 @@ PAINT: Final = """
         const page_ms = await (await page.waitForFunction(painted)).jsonValue();
         await page.goto("data:text/html,<h1>Empty</h1>");
         samples.push([page_ms, answered, await (await page.waitForFunction(painted)).jsonValue()]);
+    }
+    return samples;
+"""
+HOME_SCRIPT: Final = """
+    await context.addInitScript((count) => {
+        window.times = {};
+        new MutationObserver(() => {
+            const record = (name) => requestAnimationFrame(() => setTimeout(() => (times[name] ??= performance.now())));
+            if (document.querySelectorAll(".repositories tbody tr").length === count) record("rows");
+            if (document.querySelector(".repositories .duration")) record("details");
+        }).observe(document, { subtree: true, childList: true });
+    }, argument);
+    const samples = [];
+    for (let round = 0; round < 6; round++) {
+        await page.goto(new URL("/", page.url()).href);
+        await page.waitForFunction(() => times.details);
+        samples.push(await page.evaluate(() => [times.rows, times.details]));
+        await page.waitForTimeout(2000);
     }
     return samples;
 """
@@ -83,6 +109,40 @@ def measure(effort: Effort) -> Iterator[Figure]:
         yield from _measure_first_load(client)
         yield from _measure_update_latency(client, UPDATES[effort])
         yield from _measure_many_dashboards(client, peer.pid, SAMPLE_S[effort], idle)
+    yield from measure_home(effort)
+
+
+@contextmanager
+def serve_organization(write: Callable[[Organization], object], runs: int) -> Generator[Client]:
+    """Run a daemon with the history that `write` adds."""
+    with testnet(1, slots=0) as state:
+        stop_daemons(state.peers)
+        [peer] = state.peers
+        directory = Path(peer.dir)
+        with closing(SqliteStore(directory / "coterie.db")) as store:
+            events = [decode_event_untrusted(data, verify=False) for data in store.replay()]
+            key, known = load_or_create_identity(directory / IDENTITY_FILE), len(events)
+            write(Organization(key, events, FileBlobs(directory / "blobs", 10**6), (runs + 10) * 60_000))
+            store.append(events[known:])
+        peer = start_daemon(peer, render_config(state))
+        state.with_peer(peer).save()
+        client = make_client(peer)
+        wait_until(lambda: _is_up(client), "the daemon", READY_S, 0.1)
+        yield client
+
+
+def measure_home(effort: Effort) -> Iterator[Figure]:
+    """Measure the time until the home page has all its rows, and until those on the screen have their details."""
+    repositories, runs = ORGANIZATION[effort]
+    with serve_organization(lambda organization: organization.fill(repositories, runs), runs) as client:
+        url = client.post("/v1/dashboard")["url"]
+        first, *later = get_browser().visit(url, HOME_SCRIPT, repositories, path="/health")
+        response = percentile([_timed_ms(lambda: client.get("/v1/home")) for _ in range(10)], 50)
+    rows, details = (percentile(times, 50) for times in zip(*later, strict=True))
+    yield Figure(what=f"home page, {repositories} repositories, {runs:,} runs", value=rows, unit="ms", goal=1000)
+    yield Figure(what="  with durations and deployments", value=details, unit="ms")
+    yield Figure(what="  the daemon's response alone", value=response, unit="ms")
+    yield Figure(what="  after a start", value=first[0], unit="ms", note=f"with details {first[1]:.0f}")
 
 
 def _is_up(client: Client) -> bool:

@@ -1,12 +1,13 @@
 """A fake overview service that derives its views from the runs of a fake daemon."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import replace
 from itertools import islice
 
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.home import ApprovalsView, HomeView, ListApprovable, RepositoryDetailsView, RepositoryRow
 from coterie.cluster.overview.insights.views import DeploymentsView, HistoriesView, PendingDeploymentsView, TimingsView
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.run_index import RunFilter
@@ -57,13 +58,33 @@ class FakeOverview:
         names = tuple(sorted({run.workflow for run in runs}))
         return RunRowsView(page, page[-1].run if len(rows) > limit else None, names, ("main",), ())
 
-    async def summarize_repositories(self, recorded: Sequence[RepositoryView]) -> RepositorySummariesView:
+    async def summarize_repositories(
+        self, recorded: Sequence[RepositoryView], name: str = ""
+    ) -> RepositorySummariesView:
         rows = tuple(map(_make_run_row, self.daemon.list_runs(5)))
         summaries = tuple(
             RepositorySummary(view.repository, True, view.problems, view.default_branch, None, (), (), 0, rows, "", ())
             for view in recorded
         )
         return RepositorySummariesView(summaries, len(summaries))
+
+    async def get_home(
+        self, recorded: Sequence[RepositoryView], login: str = "", writable: Container[str] = ()
+    ) -> HomeView:
+        rows = tuple(
+            RepositoryRow(
+                view.repository, "main", view.problems, run.run, run.status, run.is_provisional, False, (), 0, None
+            )
+            for view in recorded
+            for run in map(_make_run_row, self.daemon.list_runs(1))
+        )
+        return HomeView(rows, (), 0, (), 0)
+
+    async def list_details(self, recorded: Sequence[RepositoryView], names: Sequence[str]) -> RepositoryDetailsView:
+        return RepositoryDetailsView(())
+
+    async def list_approvals(self, list_approvable: ListApprovable | None = None) -> ApprovalsView:
+        return ApprovalsView(())
 
     async def get_row(self, run: str) -> RunRow:
         return replace(_make_run_row(self.daemon.run(run)), inputs={})

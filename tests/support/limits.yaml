@@ -368,6 +368,12 @@ Commands, dashboard and test reports:
   coterie_protocols.scheduling.tasks.step_records:MESSAGE_CHARS_MAX: Length of a failed test's details
   coterie.cluster.overview.insights.flaky_tests:RUNS_COMPARED_MAX:
     Newest trusted runs that are compared to find flaky tests
+  coterie.cluster.overview.home:FAILURES_SHOWN: Broken default branches, and failing pull requests, on the home page
+  coterie.cluster.overview.home:PULL_REQUESTS_INSPECTED_MAX:
+    Newest failing pull requests that are searched for those of a signed-in person
+  coterie.cluster.overview.home:APPROVALS_INSPECTED_MAX: Newest runs whose approvals the home page offers
+  coterie.cluster.overview.home:DEPLOYMENTS_INSPECTED_MAX:
+    Newest runs of a repository, apart from pull requests, whose deployments the home page shows
   coterie.cluster.overview.breakages:COMMITS_SHOWN: Commits that are listed as the cause of a broken branch
   coterie.cluster.overview.insights.deployments:WAITING_SHOWN: Waiting deployments that are listed for a repository
   coterie.cluster.overview.insights.deployments:UNFINISHED_INSPECTED_MAX:

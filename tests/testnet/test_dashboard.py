@@ -119,7 +119,7 @@ def test_pages_are_accessible_at_all_widths_in_both_themes(daemon: DaemonProcess
     assert find_accessibility_violations(chromium, daemon, paths, "main li, main td, main .empty") == []
 
 
-def test_typed_text_survives_live_updates(daemon: DaemonProcess, chromium: Browser) -> None:
+def test_a_comment_survives_live_updates_and_the_home_page_approves(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         const comment = page.getByLabel("Comment on live");
         await comment.pressSequentially("after the");
@@ -134,7 +134,7 @@ def test_typed_text_survives_live_updates(daemon: DaemonProcess, chromium: Brows
         await comment.waitFor({ state: "detached" });
         return status;
     """
-    assert chromium.visit(create_login_url(daemon), script, path="/now") == 201
+    assert chromium.visit(create_login_url(daemon), script) == 201
     (run,) = [run for run in daemon.client.runs(100)["runs"] if run["workflow"] == "deploy"]
     assert "after the freeze" in run["jobs"][0]["approval"]
 

@@ -69,9 +69,12 @@ WRITER = """
     await page.getByRole("link", { name: "Sign in" }).waitFor();
     await inspect("sign-in");
     await signIn("wanda");
-    await page.getByRole("link", { name: "Deployments" }).waitFor();
+    await page.locator(".deployed").waitFor();
     await inspect("home");
-    await page.locator(".item a", { hasText: "Round totals" }).first().click();
+    const shop = page.locator(".repositories").getByRole("link", { name: "/shop" });
+    await shop.click();
+    await page.getByRole("heading", { name: "Recent runs" }).waitFor();
+    await page.locator("table.runs tr", { hasText: "Round totals" }).getByRole("link", { name: /^CI/ }).click();
     await page.locator(".tests", { hasText: "9.99 is not 10" }).getByText("test_total").waitFor();
     await inspect("failed");
     await page.getByRole("button", { name: /^Rerun/ }).first().click();
@@ -91,7 +94,7 @@ WRITER = """
 
     const showCurrent = async (title) => {
         await page.getByRole("link", { name: "Repositories" }).click();
-        await page.getByRole("link", { name: "Deployments" }).click();
+        await page.locator(".deployed").click();
         const current = page.locator(".item", { hasText: "current" });
         await current.filter({ hasText: title }).filter({ hasText: "wanda" }).waitFor();
     };
@@ -105,6 +108,7 @@ WRITER = """
     await showCurrent("Open the shop");
 
     await page.getByRole("link", { name: "Repositories" }).click();
+    await shop.click();
     await page.getByRole("link", { name: "Timings" }).click();
     await page.locator("main").getByText("deploy").first().waitFor();
     await inspect("timings");

@@ -1,5 +1,6 @@
 """The overview routes (current activity, run lists and log pages), and the change feed that triggers refreshes."""
 
+from collections.abc import Sequence
 from typing import Annotated, Final, Literal
 
 from fastapi import Query
@@ -9,11 +10,11 @@ from coterie.api.routes.insights import add_insight_routes
 from coterie.api.routing import DASHBOARD, LINK, READER, Routes
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import Daemon
-from coterie.cluster.overview import views
+from coterie.cluster.overview import home, views
 from coterie.cluster.overview.log_pages import LINES_MAX
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.overview.run_index import RunFilter
-from coterie.cluster.triggers.views import TriggerServices
+from coterie.cluster.triggers.views import RepositoryView, TriggerServices
 from coterie.engine.service.service import ExecutionService
 
 ROWS_MAX: Final = 200
@@ -39,11 +40,30 @@ def add_overview_routes(
         """Stream `changes` events, which list the changed runs and executions and flag other changes in the coterie."""
         return StreamResponse(lambda: open_feed(daemon, executions), EVENT_STREAM, {"cache-control": "no-store"})
 
+    def list_recorded() -> Sequence[RepositoryView]:
+        return triggers.repositories.list_repositories() if triggers else ()
+
     @routes.get("/v1/repository-summaries", DASHBOARD, READER)
-    async def repository_summaries() -> views.RepositorySummariesView:
-        """Return each repository's default branch status, open pull requests, recent runs and durations."""
-        recorded = triggers.repositories.list_repositories() if triggers else ()
-        return await overview.summarize_repositories(recorded)
+    async def repository_summaries(repository: FilterText = "") -> views.RepositorySummariesView:
+        """Return the default branch, pull requests, recent runs and durations of each repository, or of one."""
+        return await overview.summarize_repositories(list_recorded(), repository)
+
+    @routes.get("/v1/home", DASHBOARD, READER)
+    async def get_home() -> home.HomeView:
+        """Return a row for each repository, the broken default branches and the failing pull requests."""
+        return await overview.get_home(list_recorded())
+
+    @routes.get("/v1/home/details", DASHBOARD, READER)
+    async def details(
+        repository: Annotated[list[str], Query(max_length=home.DETAILS_MAX)],
+    ) -> home.RepositoryDetailsView:
+        """Return the typical duration and the deployed commits of each `repository`, given by its full name."""
+        return await overview.list_details(list_recorded(), repository)
+
+    @routes.get("/v1/home/approvals", DASHBOARD, READER)
+    async def approvals() -> home.ApprovalsView:
+        """Return the jobs that the caller may approve."""
+        return await overview.list_approvals()
 
 
 def _add_list_routes(routes: Routes, overview: OverviewQueries) -> None:

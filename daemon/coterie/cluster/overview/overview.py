@@ -17,6 +17,7 @@ from coterie.cluster.overview.breakages import find_breakage, list_branch_runs
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.explanations import explain_run
 from coterie.cluster.overview.failures import FailureCache
+from coterie.cluster.overview.home import ApprovalsView, HomeQueries, HomeView, ListApprovable, RepositoryDetailsView
 from coterie.cluster.overview.insights.deployments import list_deployments, list_pending_deployments
 from coterie.cluster.overview.insights.flaky_tests import find_test_histories
 from coterie.cluster.overview.insights.sources import Sources
@@ -24,7 +25,14 @@ from coterie.cluster.overview.insights.timings import measure_timings
 from coterie.cluster.overview.insights.views import DeploymentsView, HistoriesView, PendingDeploymentsView, TimingsView
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.planned_steps import PlannedSteps
-from coterie.cluster.overview.repositories import summarize_repositories
+from coterie.cluster.overview.repositories import (
+    OWN_PAGE_ROWS_SHOWN,
+    REPOSITORIES_MAX,
+    ROWS_SHOWN,
+    Selection,
+    group_runs,
+    summarize_repositories,
+)
 from coterie.cluster.overview.run_index import IndexEntry, RunFilter, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.overview.views import (
@@ -80,8 +88,24 @@ class OverviewQueries(Protocol):
         """Return matching runs, newest first, optionally only those older than `before`. May raise NotFound."""
         ...
 
-    async def summarize_repositories(self, recorded: Sequence[RepositoryView]) -> RepositorySummariesView:
-        """Return the state of the `recorded` repositories, and of any others that have runs."""
+    async def summarize_repositories(
+        self, recorded: Sequence[RepositoryView], name: str = ""
+    ) -> RepositorySummariesView:
+        """Return the state of the `recorded` repositories and of any others that have runs, or of only `name`."""
+        ...
+
+    async def get_home(
+        self, recorded: Sequence[RepositoryView], login: str = "", writable: Container[str] = ()
+    ) -> HomeView:
+        """Return the home page of this machine's owner, or of a person, given the IDs of their repositories."""
+        ...
+
+    async def list_details(self, recorded: Sequence[RepositoryView], names: Sequence[str]) -> RepositoryDetailsView:
+        """Return the typical duration and the deployed commits of some repositories."""
+        ...
+
+    async def list_approvals(self, list_approvable: ListApprovable | None = None) -> ApprovalsView:
+        """Return the jobs that this machine may approve, or those that `list_approvable` selects."""
         ...
 
     async def get_row(self, run: str) -> RunRow:
@@ -129,6 +153,7 @@ class OverviewService:
         self._failures = FailureCache(service, self.logs)
         self._rows = RunRowBuilder(service, self._failures)
         self._sources = Sources(service, self._index, self._rows)
+        self._home = HomeQueries(self._sources)
         self._snapshot: _Snapshot | None = None
         self._lock = trio.Lock()
 
@@ -220,14 +245,39 @@ class OverviewService:
         next_, again_s = rows[-1].run if len(matches) > limit else None, self._get_retry_delay(rows)
         return RunRowsView(rows, next_, names.workflows, names.branches, names.tags, again_s, names.repositories)
 
-    async def summarize_repositories(self, recorded: Sequence[RepositoryView]) -> RepositorySummariesView:
-        """Return the state of the `recorded` repositories, and of any others that have runs."""
-        await self._index.refresh()
-        summaries, total = await summarize_repositories(
-            recorded, self._index, self._replica, self._rows, list_deleted_workflows(self._service.peer.node)
-        )
+    async def summarize_repositories(
+        self, recorded: Sequence[RepositoryView], name: str = ""
+    ) -> RepositorySummariesView:
+        """Return the state of the `recorded` repositories and of any others that have runs, or of only `name`."""
+        selections = await self._select(recorded, [name] if name else None)
+        count = OWN_PAGE_ROWS_SHOWN if name else ROWS_SHOWN
+        summaries = await summarize_repositories(selections[:REPOSITORIES_MAX], self._index, self._rows, count)
         rows = (row for summary in summaries for row in (*summary.latest, *summary.recent))
-        return RepositorySummariesView(tuple(summaries), total, self._get_retry_delay(rows))
+        return RepositorySummariesView(tuple(summaries), len(selections), self._get_retry_delay(rows))
+
+    async def get_home(
+        self, recorded: Sequence[RepositoryView], login: str = "", writable: Container[str] = ()
+    ) -> HomeView:
+        view = await self._home.summarize(await self._select(recorded), login, writable)
+        return replace(view, again_s=self._get_retry_delay((*view.broken_branches, *view.failing_pull_requests)))
+
+    async def list_details(self, recorded: Sequence[RepositoryView], names: Sequence[str]) -> RepositoryDetailsView:
+        return await self._home.list_details(await self._select(recorded, names))
+
+    async def list_approvals(self, list_approvable: ListApprovable | None = None) -> ApprovalsView:
+        await self._index.refresh()
+        return await self._home.list_approvals(list_approvable)
+
+    async def _select(self, recorded: Sequence[RepositoryView], names: Sequence[str] | None = None) -> list[Selection]:
+        await self._index.refresh()
+        views, deleted = {view.repository: view for view in recorded}, list_deleted_workflows(self._replica)
+        wanted, selections = {name.lower() for name in names or ()}, list[Selection]()
+        for name, entries in group_runs(recorded, self._index).items():
+            aliases = (name, *views[name].bound_names) if name in views else (name,)
+            if names is None or not wanted.isdisjoint(map(str.lower, aliases)):
+                selections.append(Selection(name, views.get(name), entries, self._replica, deleted))
+                await trio.lowlevel.checkpoint()
+        return selections
 
     def _get_retry_delay(self, rows: Iterable[RunRow]) -> float | None:
         return self._failures.get_retry_delay(row.run for row in rows)

@@ -14,7 +14,6 @@ from coterie.cluster.runs.reuse import measure_savings
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.queries.transitions import TransitionQueries
 
 REPOSITORIES_MAX: Final = 50
@@ -23,45 +22,44 @@ RUNS_INSPECTED_MAX: Final = 500
 OVERTAKEN_INSPECTED_MAX: Final = 10
 """The number of a workflow's runs whose records are loaded to compare their places in the forge's order."""
 WORKFLOWS_SHOWN: Final = 10
-PULL_REQUESTS_SHOWN: Final = 5
-RECENT_SHOWN: Final = 5
+ROWS_SHOWN: Final = 5
+"""The number of pull requests, and of recent runs, in each summary of a list."""
+OWN_PAGE_ROWS_SHOWN: Final = 15
+"""The same for the summary of a single repository."""
 DURATIONS_SHOWN: Final = 20
 SAVINGS_PERIOD_MS: Final = 7 * 24 * 3600 * 1000
 _URGENCY: Final = ("failure", "running", "queued", "cancelled", "success")
 
 
-async def summarize_repositories(
-    recorded: Sequence[RepositoryView],
-    index: RunIndex,
-    replica: ReplicaQueries,
-    builder: RunRowBuilder,
-    deleted: Container[tuple[str, str, str]],
-) -> tuple[list[RepositorySummary], int]:
-    """Return the most recently active repositories, and the number of all repositories.
+def group_runs(recorded: Sequence[RepositoryView], index: RunIndex) -> dict[str, list[IndexEntry]]:
+    """Return the runs of each repository, newest first. The most recently active repository comes first.
 
-    A repository that is not recorded appears too, if someone has submitted runs from a clone of it. `deleted`
-    has the repository, branch and file of the workflows that no longer exist.
+    A repository that is not recorded appears too, if someone has submitted runs from a clone of it.
     """
     names = {alias.lower(): view.repository for view in recorded for alias in (*view.bound_names, view.repository)}
-    views = {view.repository: view for view in recorded}
     entries = defaultdict[str, list[IndexEntry]](list)
     for entry in index.iter_newest():
-        if entry.repository:
-            entries[names.get(entry.repository, entry.repository)].append(entry)
-    order = list(dict.fromkeys((*entries, *views)))
-    selections = [
-        _Selection(name, views.get(name), entries[name][:RUNS_INSPECTED_MAX], replica, deleted)
-        for name in order[:REPOSITORIES_MAX]
-    ]
-    shown = {entry.run.id: entry for selection in selections for entry in selection.list_shown()}
+        if repository := entry.repository:
+            entries[names.get(repository, repository)].append(entry)
+    return {name: entries[name][:RUNS_INSPECTED_MAX] for name in (*entries, *(view.repository for view in recorded))}
+
+
+async def summarize_repositories(
+    selections: Sequence["Selection"], index: RunIndex, builder: RunRowBuilder, count: int
+) -> list[RepositorySummary]:
+    """Return the summaries, each with `count` pull requests and recent runs."""
+    shown = {entry.run.id: entry for selection in selections for entry in selection.list_shown(count)}
     built = await builder.build_rows(list(shown.values()))
     breakages = dict(item for selection in selections for item in selection.find_breakages(index.get_reported_status))
     rows = {row.run: row for row in await builder.add_breakages(built, breakages)}
-    return [selection.summarize(rows, replica.runs) for selection in selections], len(order)
+    return [selection.summarize(rows, count) for selection in selections]
 
 
-class _Selection:
-    """The runs that the summary of one repository shows. `entries` are its runs, newest first."""
+class Selection:
+    """The runs that describe one repository. `entries` are its runs, newest first.
+
+    `deleted` has the repository, branch and file of the workflows that no longer exist.
+    """
 
     def __init__(
         self,
@@ -71,65 +69,66 @@ class _Selection:
         replica: ReplicaQueries,
         deleted: Container[tuple[str, str, str]],
     ) -> None:
-        self._name, self._view, self._recent = name, view, entries[:RECENT_SHOWN]
-        self._entries = entries
-        self._branch = view.default_branch if view else ""
+        self.name, self.view, self.entries, self._runs = name, view, entries, replica.runs
+        self.branch = view.default_branch if view else ""
+        self.problems = (*view.problems, *view.warnings) if view else ()
         results = [entry for entry in entries if not entry.origin.is_trial]
-        self._branch_runs = list_branch_runs(results, self._branch, replica.runs)
+        self._branch_runs = list_branch_runs(results, self.branch, replica.runs)
         existing = [
-            run for run in self._branch_runs if (run.first.repository, self._branch, run.first.file) not in deleted
+            run for run in self._branch_runs if (run.first.repository, self.branch, run.first.file) not in deleted
         ]
-        self._latest = _select_latest((run.latest for run in existing), replica.transitions)
+        self.latest = _select_latest((run.latest for run in existing), replica.transitions)
+        self.results = [run.latest for run in existing] or results
         self._history = [run.first for run in existing] or results
-        self._numbers = sorted(view.pull_requests if view else (), reverse=True)
-        self._pull_requests = {
-            number: _select_latest((entry for entry in results if entry.pull_request == number), replica.transitions)
-            for number in self._numbers[:PULL_REQUESTS_SHOWN]
-        }
+        proposed = {number: list[IndexEntry]() for number in sorted(view.pull_requests if view else (), reverse=True)}
+        for entry in results if proposed else ():
+            proposed.get(entry.pull_request, []).append(entry)
+        self.pull_requests = {number: _select_latest(runs, replica.transitions) for number, runs in proposed.items()}
 
-    def list_shown(self) -> list[IndexEntry]:
-        return [*self._recent, *self._latest, *(entries[0] for entries in self._pull_requests.values() if entries)]
+    def list_shown(self, count: int) -> list[IndexEntry]:
+        proposed = (entries[0] for entries in islice(self.pull_requests.values(), count) if entries)
+        return [*self.entries[:count], *self.latest, *proposed]
 
     def find_breakages(self, get_status: Callable[[IndexEntry], str]) -> list[tuple[str, Breakage]]:
         """Return the ID and the breakage of each failed run among the latest."""
-        found = ((entry.run.id, find_breakage(entry, self._branch_runs, get_status)) for entry in self._latest)
+        found = ((entry.run.id, find_breakage(entry, self._branch_runs, get_status)) for entry in self.latest)
         return [(run, breakage) for run, breakage in found if breakage]
 
-    def summarize(self, rows: dict[str, RunRow], runs: RunQueries) -> RepositorySummary:
-        workflow, durations = self._measure_durations(runs)
-        savings = self._list_savings(runs)
+    def summarize(self, rows: dict[str, RunRow], count: int) -> RepositorySummary:
+        workflow, durations = self.measure_durations()
+        savings = self._list_savings()
         return RepositorySummary(
-            repository=self._name,
-            is_recorded=self._view is not None,
-            problems=(*self._view.problems, *self._view.warnings) if self._view else (),
-            default_branch=self._branch,
-            status=self._latest[0].status if self._latest else None,
-            latest=tuple(rows[entry.run.id] for entry in self._latest),
+            repository=self.name,
+            is_recorded=self.view is not None,
+            problems=self.problems,
+            default_branch=self.branch,
+            status=self.latest[0].status if self.latest else None,
+            latest=tuple(rows[entry.run.id] for entry in self.latest),
             pull_requests=tuple(
                 PullRequestRow(number, rows[entries[0].run.id] if entries else None)
-                for number, entries in self._pull_requests.items()
+                for number, entries in islice(self.pull_requests.items(), count)
             ),
-            open_pull_requests=len(self._numbers),
-            recent=tuple(rows[entry.run.id] for entry in self._recent),
+            open_pull_requests=len(self.pull_requests),
+            recent=tuple(rows[entry.run.id] for entry in self.entries[:count]),
             trend_workflow=workflow,
             durations=durations,
             reuse_saved_s=sum(saved for saved, _ in savings),
             reuse_missed_s=sum(missed for _, missed in savings),
         )
 
-    def _list_savings(self, runs: RunQueries) -> list[tuple[float, float]]:
+    def _list_savings(self) -> list[tuple[float, float]]:
         """Measure the recent runs that repeat a tree. No others can save anything, so they stay unloaded."""
         seen, since_ms, repeats = set[tuple[str, str]](), unix_ms() - SAVINGS_PERIOD_MS, list[IndexEntry]()
-        for entry in reversed(self._entries):
+        for entry in reversed(self.entries):
             is_finished = entry.status not in ("queued", "running")
             if (entry.origin.tree, entry.file) in seen and is_finished and entry.origin.submitted_ms >= since_ms:
-                entry.savings = entry.savings or measure_savings(entry.run, runs)
+                entry.savings = entry.savings or measure_savings(entry.run, self._runs)
                 repeats.append(entry)
             if entry.origin.tree:
                 seen.add((entry.origin.tree, entry.file))
         return [entry.savings for entry in repeats if entry.savings]
 
-    def _measure_durations(self, runs: RunQueries) -> tuple[str, tuple[DurationView, ...]]:
+    def measure_durations(self) -> tuple[str, tuple[DurationView, ...]]:
         """Return the workflow that ran most often, and its durations. Reruns are partial, so they are left out."""
         finished = [
             entry for entry in self._history if entry.status in ("success", "failure") and entry.origin.rerun is None
@@ -137,11 +136,11 @@ class _Selection:
         if not finished:
             return "", ()
         [(file, _)] = Counter(entry.file for entry in finished).most_common(1)
-        durations = [
-            DurationView(entry.run.id, entry.status, measure_duration_s(entry, runs, ended_ms))
-            for entry in islice((entry for entry in finished if entry.file == file), DURATIONS_SHOWN)
-            if (ended_ms := runs.get_ended_ms(entry.run)) is not None
-        ]
+        durations: list[DurationView] = []
+        for entry in islice((entry for entry in finished if entry.file == file), DURATIONS_SHOWN):
+            if (ended_ms := self._runs.get_ended_ms(entry.run)) is not None:
+                entry.duration_s = entry.duration_s or measure_duration_s(entry, self._runs, ended_ms)
+                durations.append(DurationView(entry.run.id, entry.status, entry.duration_s))
         return file.rpartition("/")[2], tuple(reversed(durations))
 
 

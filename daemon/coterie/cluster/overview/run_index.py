@@ -119,6 +119,8 @@ class IndexEntry:
 
     savings: tuple[float, float] | None = None
     """The cached result of `measure_savings` for a finished run."""
+    duration_s: float | None = None
+    """The cached result of `measure_duration_s`."""
     fetch_plan_at: float = float("-inf")
     """The earliest time at which to ask other members for the plan again."""
 
@@ -282,7 +284,12 @@ class RunIndex:
         else:
             # Replace the entry, so that a row that is still being built is cached on the stale entry.
             runs.entries[id_] = replace(
-                entry, status=self._queries.get_status(run), row=None, reported_status=None, has_environment=None
+                entry,
+                status=self._queries.get_status(run),
+                row=None,
+                reported_status=None,
+                has_environment=None,
+                duration_s=None,
             )
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coterie.cluster.overview.insights.views import DeploymentsView, WaitingDeploymentView
-from coterie.cluster.overview.views import BreakageView, CommitView, RepositorySummariesView, RepositorySummary, RunRow
+from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import AttemptView
 from support import fake_overview
@@ -125,12 +125,7 @@ def test_pages_say_that_a_deployment_waits_for_a_quorum(
     async def list_deployments(_: FakeOverview, repository: str) -> DeploymentsView:
         return DeploymentsView(repository, (), (waiting,))
 
-    async def summarize(self: FakeOverview, _: object) -> RepositorySummariesView:
-        row = replace(await self.get_row(RUN), why=reason)
-        return RepositorySummariesView((RepositorySummary("a/b", True, (), "", None, (), (), 0, (row,), "", ()),), 1)
-
     monkeypatch.setattr(FakeOverview, "list_deployments", list_deployments)
-    monkeypatch.setattr(FakeOverview, "summarize_repositories", summarize)
     daemon, job = FakeDaemon(), make_job_view("deploy", "waiting", reason=reason, is_protected=True)
     daemon.run_views = {RUN: replace(make_run_view(RUN, "running", (job,)), finality_note=note)}
     script = """
@@ -143,25 +138,22 @@ def test_pages_say_that_a_deployment_waits_for_a_quorum(
         }
         return texts;
     """
-    paths = [f"/runs/{RUN}", f"/runs/{RUN}/jobs/deploy", "/", "/deployments?repository=acme/app"]
+    paths = [f"/runs/{RUN}", f"/runs/{RUN}/jobs/deploy", "/repositories/a/b", "/deployments?repository=acme/app"]
     with serve_dashboard(daemon, tmp_path) as address:
         run, *_, deployments = chromium.visit(address(), script, paths, allowed_errors=("/lines/",))
     assert note in run
     assert ("live" in deployments, "has run yet" in deployments) == (True, False)
 
 
-def test_the_health_page_shows_the_outage_of_a_repository(
-    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("path", "selector"), [("/health", ".checks li"), ("/", ".attention .problem")])
+def test_an_admin_sees_the_outage_of_a_repository(
+    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, selector: str
 ) -> None:
     services = partial(TriggerServices, find_outages=lambda: {"forge.test/acme/app": "Bad credentials"})
     monkeypatch.setattr("support.executions_harness.TriggerServices", services)
-    script = """
-        await page.waitForFunction(() => !location.hash);
-        await page.goto(new URL("/health", page.url()).href);
-        return page.locator(".checks li", { hasText: "Bad credentials" }).innerText();
-    """
+    script = 'return page.locator(argument, { hasText: "Bad credentials" }).innerText();'
     with serve_dashboard(FakeDaemon(), tmp_path) as address:
-        assert "forge.test/acme/app: Bad credentials" in chromium.visit(address(), script)
+        assert "forge.test/acme/app: Bad credentials" in chromium.visit(address(), script, selector, path=path)
 
 
 def test_the_home_page_shows_the_repositories_that_wait(

@@ -46,7 +46,7 @@ UNFINISHED_INSPECTED_MAX: Final = 200
 
 async def list_deployments(sources: Sources, repository: str) -> DeploymentsView:
     """Return the current and the recent deployments of each environment, and those that are waiting."""
-    found = list((await _find_deployments(sources, repository)).items())[:ENVIRONMENTS_SHOWN]
+    found = list((await _find_deployments(sources, sources.iter_repository(repository))).items())[:ENVIRONMENTS_SHOWN]
     views: dict[str, EnvironmentHistoryView] = {}
 
     async def describe(name: str, deployments: Sequence[DeployedJob]) -> None:
@@ -85,7 +85,7 @@ async def list_pending_deployments(sources: Sources, own: IndexEntry) -> Pending
     gates = () if is_fork_request(own.run) else sources.runs.get_pending_approvals(own.run)
     if not (names := list(dict.fromkeys(name.lower() for _, gate in gates for name in gate.environments))):
         return PendingDeploymentsView(own.run.id, ())
-    found = await _find_deployments(sources, own.repository)
+    found = await _find_deployments(sources, sources.iter_repository(own.repository))
     entries = sources.iter_repository(own.repository)
     pushes = list(islice((e for e in entries if e.origin.event == "push" and e.branch), PUSHES_INSPECTED_MAX))
     await sources.rows.fetch_plans([own, *pushes])
@@ -120,17 +120,39 @@ def _compare(
     return PendingDeploymentView(name, current, tuple(commits[:COMMITS_SHOWN]), is_complete, is_rollback, url)
 
 
-async def _find_deployments(sources: Sources, repository: str) -> dict[str, list[DeployedJob]]:
-    """Return the deployments by environment, newest first."""
-    found: list[DeployedJob] = []
-    stopping = sources.service.peer.node.capacity.find_stopping_tasks()
-    for entry in sources.iter_repository(repository):
+async def select_deploying(sources: Sources, entries: Iterable[IndexEntry]) -> list[IndexEntry]:
+    """Return the runs that have a job with an environment."""
+    selected: list[IndexEntry] = []
+    for entry in entries:
         if entry.has_environment is None:  # the run's records have to be loaded
             await trio.lowlevel.checkpoint()
             entry.has_environment = may_have_deployments(entry.run, sources.runs)
         if entry.has_environment:
-            await trio.lowlevel.checkpoint()
-            found += list_deployed_jobs(entry, sources.runs, stopping)
+            selected.append(entry)
+    return selected
+
+
+async def find_current_deployments(sources: Sources, runs: Sequence[IndexEntry]) -> tuple[dict[str, CommitView], bool]:
+    """Return the commit that these runs have left in each environment, and whether all their data was available."""
+    current, is_complete = dict[str, CommitView](), True
+    for name, newest in sorted((await _find_deployments(sources, runs)).items())[:ENVIRONMENTS_SHOWN]:
+        for item, done in ((item, item.done) for item in newest if item.status == "success" and item.done):
+            [jobs] = await sources.fetch_records([done])
+            if all(job.is_deployment for job in jobs or () if job.id == item.id):
+                await sources.rows.fetch_plans([item.entry])
+                current[name] = _describe_source(sources, item.entry)[1]
+                is_complete &= jobs is not None and item.entry.commit is not None
+                break
+    return current, is_complete
+
+
+async def _find_deployments(sources: Sources, entries: Iterable[IndexEntry]) -> dict[str, list[DeployedJob]]:
+    """Return the deployments of these runs by environment, newest first."""
+    found: list[DeployedJob] = []
+    stopping = sources.service.peer.node.capacity.find_stopping_tasks()
+    for entry in await select_deploying(sources, entries):
+        await trio.lowlevel.checkpoint()
+        found += list_deployed_jobs(entry, sources.runs, stopping)
     by_environment = defaultdict[str, list[DeployedJob]](list)
     for deployment in sorted(found, key=lambda item: (-item.lamport, -item.ended_ms)):
         by_environment[deployment.environment].append(deployment)

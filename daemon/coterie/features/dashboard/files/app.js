@@ -7,7 +7,8 @@ import { Command, ErrorMessage, html, render, useEffect, useRef, useState } from
 
 // Pages are loaded lazily and receive their pattern's named groups as props. A page without a name sets its own title.
 const PAGES = [
-  { pattern: /^\/$/, name: "Repositories", load: () => import("./repositories.js"), prefetchPath: "/v1/repository-summaries" },
+  { pattern: /^\/$/, name: "Repositories", load: () => import("./home.js"), prefetchPath: "/v1/home" },
+  { pattern: /^\/repositories\/(?<repository>.+)$/, name: "Repository", parentTab: "/", load: () => import("./repository.js") },
   { pattern: /^\/now$/, name: "Now", load: () => import("./now.js"), prefetchPath: "/v1/now" },
   { pattern: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },
   { pattern: /^\/runs\/(?<run>[^/]+)(?:\/jobs\/(?<job>.+))?$/, name: "", parentTab: "/runs", load: loadRun },

@@ -4,16 +4,17 @@ import { rerun } from "./actions.js";
 import { useLiveQuery } from "./api.js";
 import { Button, EmptyState, ErrorMessage, RelativeTime, Status, buildJobPath, formatCount, html, useMaySubmit } from "./components.js";
 import { Commit, ForgeLink } from "./context.js";
+import { RepositoryHeader } from "./parts.js";
 import { withQuery } from "./router.js";
 
 export function Page({ query }) {
   const repository = query.get("repository") ?? "";
   const { data, error } = useLiveQuery(withQuery("/v1/deployments", { repository }), (change) => change.runs.length > 0);
   const mayDeploy = useMaySubmit(repository);
-  return html`<div class="head"><h1>Deployments</h1><a href=${withQuery("/runs", { repository })}>${repository}</a></div>
+  return html`<${RepositoryHeader} repository=${repository} current="Deployments" />
     <${ErrorMessage} error=${error} />
     ${data?.waiting.length ? html`<${Waiting} deployments=${data.waiting} />` : null}
-    ${data?.environments.map((item) => html`<${Environment} key=${item.environment} ...${item} mayDeploy=${mayDeploy} />`)}
+    <div class="columns">${data?.environments.map((item) => html`<${Environment} key=${item.environment} ...${item} mayDeploy=${mayDeploy} />`)}</div>
     ${data?.environments.length === 0 && !data.waiting.length ? html`<${EmptyState}>No job with an <code>environment</code> has run yet.<//>` : null}`;
 }
 
@@ -50,11 +51,17 @@ function Environment({ environment, current, history, mayDeploy }) {
 /** The commits that the approvals of a run would deploy. */
 export function PendingDeployments({ run }) {
   const isWaiting = run.jobs.some((job) => job.approvers.length);
-  const { data } = useLiveQuery(isWaiting ? `/v1/runs/${run.run}/pending-deployments` : null, (change) => change.runs.length > 0);
+  const { data } = usePendingDeployments(isWaiting && run.run);
   if (!isWaiting || !data?.environments.length) return null;
   return html`<section aria-labelledby="pending">
-    <h2 id="pending">Since the last deployment</h2>
-    ${data.environments.map(({ environment, current, commits, is_complete: isComplete, is_rollback: isRollback, compare_url: url, overtaken_by: newer }) => newer ? html`<p key=${environment}>
+    <h2 id="pending">Since the last deployment</h2><${Changes} environments=${data.environments} />
+  </section>`;
+}
+
+export const usePendingDeployments = (run) => useLiveQuery(run && `/v1/runs/${run}/pending-deployments`, (change) => change.runs.length > 0);
+
+export function Changes({ environments }) {
+  return environments.map(({ environment, current, commits, is_complete: isComplete, is_rollback: isRollback, compare_url: url, overtaken_by: newer }) => newer ? html`<p key=${environment}>
       <b>${environment}</b>: <a href=${buildJobPath(newer)}>a newer run</a> has already started deploying. This job will be cancelled even if it is approved. Only a rerun rolls back.
     </p>` : html`<div class="breakage" key=${environment}>
       <p><b>${environment}</b> ${current
@@ -62,6 +69,5 @@ export function PendingDeployments({ run }) {
         : "has no earlier deployment."}</p>
       <ul>${commits.map((commit) => html`<li key=${commit.sha}><${Commit} ...${commit} /> ${commit.title} <span class="quiet-text">${commit.author}</span></li>`)}</ul>
       <p>${current && !isComplete ? "There may be other changes. " : ""}${url ? html`<${ForgeLink} url=${url}>Compare the changes<//>` : null}</p>
-    </div>`)}
-  </section>`;
+    </div>`);
 }

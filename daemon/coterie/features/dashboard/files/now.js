@@ -3,7 +3,7 @@
 import { useLiveQuery } from "./api.js";
 import { ACTIVE_STATUSES, formatStepProgress } from "./executions.js";
 import {
-  RelativeTime, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
+  RelativeTime, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, getRunName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
 } from "./components.js";
 import { Approval, RerunButton } from "./actions.js";
 
@@ -125,7 +125,7 @@ function Failed({ rows, total, executions }) {
   const maySubmit = useMaySubmit();
   if (!visible.length && !executions.length) return html`<${EmptyState}>No recent failures.<//>`;
   return html`<ul class="items" onMouseMove=${onMouseMove}>
-      ${visible.map((row) => html`<${Item} key=${row.run} kind="failure" to=${buildJobPath(row.run)} name=${row.workflow}
+      ${visible.map((row) => html`<${Item} key=${row.run} kind="failure" to=${buildJobPath(row.run)} name=${getRunName(row)}
         subtitle=${joinNames(shortenRepository(row.repository), row.branch || row.tag || row.head_branch)} time=${html`<${RelativeTime} at=${row.ended_at} />`}>
         ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
         ${row.ended_at && maySubmit ? html`<${RerunButton} kind="quiet" run=${row.run} scope=${{ failed: true }}>Rerun failed<//>` : null}

@@ -48,6 +48,9 @@ export function withQuery(path, values) {
   return query.size ? `${path}?${query}` : path;
 }
 
+/** Return the URL of a repository's page. */
+export const buildRepositoryPath = (name) => `/repositories/${name.split("/").map(encodeURIComponent).join("/")}`;
+
 /** Handle internal links and the browser's back and forward buttons. */
 export function installRouter() {
   history.scrollRestoration = "manual"; // the browser would scroll before the page has rendered

@@ -2,6 +2,7 @@
 
 import { useLiveQuery } from "./api.js";
 import { EmptyState, ErrorMessage, TableHead, formatDuration, html } from "./components.js";
+import { RepositoryHeader } from "./parts.js";
 import { withQuery } from "./router.js";
 
 const BAR_WIDTH = 6;
@@ -11,7 +12,7 @@ const CHART_HEIGHT = 24;
 export function Page({ query }) {
   const repository = query.get("repository") ?? "";
   const { data, error } = useLiveQuery(withQuery("/v1/timings", { repository }), () => false);
-  return html`<div class="head"><h1>Timings</h1><a href=${withQuery("/runs", { repository })}>${repository}</a></div>
+  return html`<${RepositoryHeader} repository=${repository} current="Timings" />
     <${ErrorMessage} error=${error} />
     <p class="quiet-text">Medians of the newer and the earlier half of the recent runs, without waits for approval. Each bar is a run, with its queue time on top.</p>
     ${data?.workflows.map(({ total, jobs }) => html`<section class="timings" key=${total.name}>

@@ -24,11 +24,18 @@ from coterie.api.responses import build_json_response
 from coterie.api.routing import LINK, READER, WRITER, Api, Audience, Route
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import RunViews
+from coterie.cluster.overview.home import DETAILS_MAX
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.requests import RerunRequest, TriggerRequest
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.cluster.triggers.views import OutcomesView, OutcomeView, RegistrationsView, RepositoryOperations
+from coterie.cluster.triggers.views import (
+    OutcomesView,
+    OutcomeView,
+    RegistrationsView,
+    RepositoryOperations,
+    RepositoryView,
+)
 from coterie.features.dashboard.pages import SESSION_PATH
 from coterie.features.people.actions import PersonActions
 from coterie.features.people.web import link_views
@@ -44,6 +51,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_numbers import find_runs
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.planning.inputs import DISPATCH
@@ -278,12 +286,40 @@ async def _get_run(call: Call) -> Application:
     return build_json_response(document | {"machines": {peer: name_of(PeerId(peer)) for peer in peers}})
 
 
-@_serves("GET /v1/repository-summaries", READER)
-async def _summarize_repositories(call: Call) -> Application:
+def _list_readable(call: Call) -> list[RepositoryView]:
     """The problems of a repository are left out, because they are about machines and their credentials."""
     views = call.backend.repositories.list_repositories()
-    readable = [replace(view, problems=(), warnings=()) for view in views if view.id in call.viewer.readable]
-    return build_json_response(await call.backend.overview.summarize_repositories(readable))
+    return [replace(view, problems=(), warnings=()) for view in views if view.id in call.viewer.readable]
+
+
+@_serves("GET /v1/repository-summaries", READER)
+async def _summarize_repositories(call: Call) -> Application:
+    name = call.request.query_params.get("repository", "")
+    return build_json_response(await call.backend.overview.summarize_repositories(_list_readable(call), name))
+
+
+@_serves("GET /v1/home", READER)
+async def _get_home(call: Call) -> Application:
+    view = await call.backend.overview.get_home(_list_readable(call), call.person.login, call.viewer.writable)
+    return build_json_response(view)
+
+
+@_serves("GET /v1/home/details", READER)
+async def _list_details(call: Call) -> Application:
+    if not 0 < len(names := call.request.query_params.getlist("repository")) <= DETAILS_MAX:
+        raise RequestRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"`repository` must occur 1 to {DETAILS_MAX} times")
+    return build_json_response(await call.backend.overview.list_details(_list_readable(call), names))
+
+
+@_serves("GET /v1/home/approvals", READER)
+async def _list_approvals(call: Call) -> Application:
+    backend = call.backend
+
+    async def list_approvable(run: Run) -> list[str]:
+        decidable = await backend.forge_usage.list_decidable(backend.people, backend.replica, call.person, run)
+        return [job for job, may_approve in decidable.items() if may_approve]
+
+    return build_json_response(await backend.overview.list_approvals(list_approvable))
 
 
 class _Workflow(NamedTuple):
