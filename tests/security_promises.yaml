@@ -1216,6 +1216,11 @@
         - test_forks_and_other_unlike_runs_do_not_mark_a_test
         - test_forks_cannot_displace_the_evidence
     - promise: >-
+        Forks and pull requests cannot change how the tests of another run are divided among its shards.
+      tests:
+        - test_untrusted_and_incomplete_runs_do_not_count
+        - test_a_submitted_run_counts_only_for_its_own_machine
+    - promise: >-
         A signed notification does not follow redirects.
       tests:
         - test_a_signed_message_follows_no_redirect

@@ -43,6 +43,7 @@ BENCHES: Final = {
     "warm": "a checkout and a cache from spare copies",
     "back_to_back": "jobs with a checkout and a cache but no idle time, compared with 0.3.0",
     "replay": "pull requests and merges of real projects, compared with act and a warm directory",
+    "split": "a real test suite split between two members, compared with pytest-split",
     "source": "a second commit, and an interrupted download",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
@@ -74,7 +75,15 @@ BENCHES: Final = {
     "heap": "the Fibonacci heap against heapq",
 }
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
-TIMEOUT_FACTORS: Final = {"replay": 30, "warm": 3, "back_to_back": 2, "traffic": 4, "polling": 2, "budget": 4}
+TIMEOUT_FACTORS: Final = {
+    "replay": 30,
+    "split": 5,
+    "warm": 3,
+    "back_to_back": 2,
+    "traffic": 4,
+    "polling": 2,
+    "budget": 4,
+}
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 DEFAULT_BENCHES: Final = [name for name in BENCHES if name != "replay" or "REPLAY_PROJECTS" in os.environ]
 STOP_TIMEOUT_S: Final = 30.0

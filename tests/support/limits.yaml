@@ -363,6 +363,13 @@ Commands, dashboard and test reports:
   coterie.actions.runner.reports.search:DEPTH_MAX: Depth of that search
   coterie.actions.runner.reports.junit:BYTES_MAX: Size of a job's test reports
   coterie_protocols.scheduling.tasks.step_records:TESTS_MAX: Tests in a job's reports
+  coterie_protocols.scheduling.tasks.step_records:TEST_FILES_MAX: >-
+    Files of a test suite that are divided among its shards. Further files run in every shard.
+  coterie_protocols.workflow.planning.splits:ASSIGNED_CHARS_MAX: Length of the paths of all divided files in a run
+  coterie.actions.runner.steps.skipped_files:ARGUMENTS_BYTES_MAX: >-
+    Size of a shard's arguments for Vitest. The fastest files beyond it run in every shard.
+  coterie.cluster.runs.splitter:RUNS_SEARCHED_MAX: Earlier runs that are searched for the durations of test files
+  coterie.cluster.runs.splitter:WAIT_S_MAX: Time that a submission waits for those durations
   coterie_protocols.scheduling.tasks.step_records:FAILED_TESTS_MAX: Failed tests of a job that are described
   coterie_protocols.scheduling.tasks.step_records:TEST_TEXT_CHARS_MAX: Length of a failed test's message
   coterie_protocols.scheduling.tasks.step_records:MESSAGE_CHARS_MAX: Length of a failed test's details

@@ -66,6 +66,8 @@ class Inputs:
     is_run_tainted: bool = False
     reused_gate: str = ""
     source: Cid | None = None
+    splits: dict[str, Any] = field(default_factory=dict)
+    task: str = "it"
 
     def with_git(self, **entries: str) -> "Inputs":
         return replace(self, git=self.git | RunMetadata(**entries))
@@ -99,7 +101,8 @@ class Machine(RunnerHarness):
     async def start(self, inputs: Inputs) -> TaskResult:
         plan, files = plan_workflow("test.yml", inputs.workflow, event="push"), {"test.yml": inputs.workflow}
         submission = Submission(plan, "push", inputs.payload, {}, inputs.git, files, {"": inputs.variables})
-        task = self.make_task(inputs.workflow, "it", needs=inputs.needs, source=inputs.source)
+        submission = replace(submission, splits=inputs.splits)
+        task = self.make_task(inputs.workflow, inputs.task, needs=inputs.needs, source=inputs.source)
         task = replace(task, plan=self.blobs.put(encode_submission(submission)))
         finder: Any = SimpleNamespace(wall_ms=get_wall_ms, fetcher=SimpleNamespace(require=self._require))
         found = tuple(

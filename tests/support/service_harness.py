@@ -14,6 +14,7 @@ from coterie.actions.runner.runner import LocalRunner
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
+from coterie.cluster.runs.splitter import Splitter
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.manual_triggers import ManualTriggers
@@ -78,8 +79,10 @@ class ServiceHarness:
         )
         self.blobs, self.logs, self.stopping = blobs, logs, trio.Event()
         secret_store = ValueStores.in_directory(tmp_path, unix_ms)
+        replica, own_key = self.peer_harness.replica, self.peer_harness.key
+        splitter = Splitter(replica, blobs, self.peer_harness.blob_fetcher)
         self.submitter = Submitter(
-            self.peer_harness.replica, blobs, secret_store, ActionSources(), tmp_path / "called", self.peer_harness.key
+            replica, blobs, secret_store, ActionSources(), tmp_path / "called", own_key, splitter=splitter
         )
         self.service = DaemonService(
             key=self.peer_harness.key,

@@ -34,6 +34,7 @@ from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.reuse import ResultFinder
+from coterie.cluster.runs.splitter import Splitter
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.job_values import JobValueResolver
@@ -126,7 +127,8 @@ def build_services(
     extensions.checks.append(partial(check_sharing, shared_repositories, shared_settings))
     reloader.subscribe(("webhook_secret",), lambda changed: repositories.set_webhook_secret(changed.webhook_secret))
     reloader.subscribe(("run_links",), lambda changed: setattr(links, "own_url", changed.run_links.url))
-    launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
+    splitter, refresh = Splitter(node, components.blobs, blob_fetcher), repositories.refresher.refresh
+    launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, refresh, splitter)
     manual = ManualTriggers(node, registered, components.blobs, key, repositories.dispatcher)
     older_releases = OldReleaseTracker(node, components.store)
     shared_store = SharedStore(node, key)
@@ -362,6 +364,7 @@ def _build_service(
             settings.data_dir / "called",
             key,
             settings.skip_other_platforms,
+            Splitter(components.peer.replica, components.blobs, blob_fetcher),
         ),
         stopping=stopping,
         started_at=trio.current_time(),

@@ -239,6 +239,8 @@ class JobTestsView:
     skipped: int
     failures: tuple[FailedTest, ...]
     problem: str
+    suite: str = ""
+    """An ID that the shards of one test suite share, or an empty string if the job is not a shard."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -294,6 +294,7 @@ class JobTestsDocument(TypedDict):
     skipped: int
     failures: list[FailedTestDocument]
     problem: str
+    suite: NotRequired[str]
 
 
 class JobStepsDocument(TypedDict):

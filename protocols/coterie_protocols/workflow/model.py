@@ -270,6 +270,7 @@ class Submission:
     - `environments` maps each restricted environment to the reason why it is denied, or to "" if it requires approval.
     - `approvers` has the stored list of approvers of each environment (see `approval.join_approvers`).
     - `shared_secrets` names the secrets, by environment, that are copies of shared secrets.
+    - `splits` has the test files of each shard, by suite and job ID (see `planning.splits`).
     """
 
     plan: Plan
@@ -284,3 +285,4 @@ class Submission:
     shared_secrets: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
     options: RunOptions = DEFAULT_OPTIONS
+    splits: Mapping[str, Mapping[str, tuple[str, ...]]] = field(default_factory=dict[str, dict[str, tuple[str, ...]]])

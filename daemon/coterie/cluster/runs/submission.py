@@ -17,6 +17,7 @@ from coterie.cluster.diagnosis.scheduling import format_limits
 from coterie.cluster.repository_lookup import find_repository, mark_dependabot_commit
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.large_inputs import attach_large_inputs
+from coterie.cluster.runs.splitter import Splitter
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
@@ -97,6 +98,7 @@ class Submitter:
         work_dir: Path,
         key: SigningKey,
         skips_other_platforms: bool | None = None,
+        splitter: Splitter | None = None,
     ) -> None:
         """`sources` provides reusable workflows from other repositories, which are extracted under `work_dir`.
 
@@ -109,6 +111,7 @@ class Submitter:
         self._shared = SharedStore(replica, key)
         self.sources = sources
         self._work_dir = work_dir
+        self._splitter = splitter
 
     async def build_op(
         self,
@@ -132,7 +135,10 @@ class Submitter:
             request, source, self._blobs, values, self._replica, trigger_key, self.skips_other_platforms
         )
         approvers = (rules.approvers for rules in values.rules.values())
-        return self.reserve_packed_tree(op, approvers) if provenance is None else op
+        return await self.split_tests(self.reserve_packed_tree(op, approvers) if provenance is None else op)
+
+    async def split_tests(self, op: Submit) -> Submit:
+        return await self._splitter.split_tests(op) if self._splitter else op
 
     def reserve_packed_tree(self, op: Submit, approvers: Iterable[Collection[PeerId]]) -> Submit:
         """Keep older members from a run whose files are only in a Git pack. Raise UserError if one is an approver.

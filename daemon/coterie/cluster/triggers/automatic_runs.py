@@ -8,6 +8,7 @@ from weakref import WeakValueDictionary
 import structlog
 import trio
 
+from coterie.cluster.runs.splitter import Splitter
 from coterie.node.interface import Node
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId, Submit, get_referenced_blobs
@@ -98,6 +99,7 @@ class TriggerLauncher:
     blob_fetcher: BlobFetcher
     prepare: Callable[[StartWorkflow, ReplicaQueries], Submit | None]
     refresh_workflow: Callable[[StartWorkflow], Awaitable[None]]
+    splitter: Splitter | None = None
     _limiters: WeakValueDictionary[str, trio.CapacityLimiter] = field(default_factory=WeakValueDictionary)
 
     async def launch(self, start: StartWorkflow) -> None:
@@ -120,7 +122,7 @@ class TriggerLauncher:
             if submit is None:
                 await node.skip_trigger(start.trigger_key)
                 return
-            run = await self.submitter.submit(submit)
+            run = await self.submitter.submit(await self.splitter.split_tests(submit) if self.splitter else submit)
         except (UserError, BadMessage) as error:
             log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
         except Exception:  # another member's plan or registration must not stop each member that evaluates it

@@ -108,17 +108,10 @@ class ManualTriggers:
             )
             run_values = reseal_values(workflow, submit_request, registration.header.author, self._key, self._node)
             trigger_key = TriggerKey(op.name, key)
-            run = await self._node.submit(
-                plan_submission(
-                    submit_request,
-                    op.source,
-                    self._blobs,
-                    run_values,
-                    self._node,
-                    trigger_key,
-                    self._registry.submitter.skips_other_platforms,
-                )
-            )
+            submitter = self._registry.submitter
+            skips = submitter.skips_other_platforms
+            submit = plan_submission(submit_request, op.source, self._blobs, run_values, self._node, trigger_key, skips)
+            run = await self._node.submit(await submitter.split_tests(submit))
         except (UserError, BadMessage) as error:
             cause = error if isinstance(error, UserError) else UserError(str(error), "register the workflow again")
             return _describe_failure(op.name, f"it cannot be started: {error}", cause)

@@ -29,6 +29,8 @@ TESTS_MAX: Final = 250_000
 FAILED_TESTS_MAX: Final = 100
 TEST_TEXT_CHARS_MAX: Final = 500
 TEST_ID_CHARS: Final = 8
+TEST_FILES_MAX: Final = 10_000
+TEST_MS_MAX: Final = 24 * 3600 * 1000
 URL_CHARS_MAX: Final = 2048
 
 
@@ -92,7 +94,8 @@ class FailedTest:
 class JobTests:
     """The numbers of tests in a job's reports, and the first `failures`. `problem` says why some may be missing.
 
-    `passed_ids` has the result of `compute_test_id` for each test that passed, separated by spaces.
+    `passed_ids` has the result of `compute_test_id` for each test that passed, separated by spaces. A shard also has
+    the ID of its `suite`, and the `durations` of its test files in milliseconds.
     """
 
     passed: int
@@ -101,6 +104,8 @@ class JobTests:
     failures: tuple[FailedTest, ...] = ()
     problem: str = ""
     passed_ids: str = ""
+    suite: str = ""
+    durations: Mapping[str, int] = field(default_factory=dict[str, int])
 
 
 def compute_test_id(suite: str, name: str) -> str:
@@ -137,7 +142,7 @@ def encode_steps(jobs: Iterable[JobSteps]) -> bytes:
                 "id": job.id,
                 "steps": [_encode_step(step) for step in job.steps],
                 **({"outputs": dict(job.outputs)} if job.outputs else {}),
-                **({"tests": asdict(job.tests)} if job.tests else {}),
+                **({"tests": encode_tests(job.tests)} if job.tests else {}),
                 **({"environment_url": job.environment_url} if job.environment_url else {}),
                 **({} if job.is_deployment else {"deployment": False}),
             }
@@ -145,6 +150,10 @@ def encode_steps(jobs: Iterable[JobSteps]) -> bytes:
         ],
     }
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace")
+
+
+def encode_tests(tests: JobTests) -> dict[str, object]:
+    return {name: value for name, value in asdict(tests).items() if tests.suite or name not in ("suite", "durations")}
 
 
 def _encode_step(step: StepRecord) -> dict[str, object]:
@@ -207,7 +216,11 @@ def _decode_tests(value: object) -> JobTests:
     passed, failed, skipped = (fields.integer(name, 0, NUMBER_MAX) for name in ("passed", "failed", "skipped"))
     failures = fields.items("failures", FAILED_TESTS_MAX, _decode_failed_test)
     ids = fields.text("passed_ids", TESTS_MAX * (TEST_ID_CHARS + 1))
-    return JobTests(passed, failed, skipped, failures, fields.text("problem", TEST_TEXT_CHARS_MAX), ids)
+    problem, suite = fields.text("problem", TEST_TEXT_CHARS_MAX), fields.optional_text("suite") or ""
+    durations = fields.mapping(
+        "durations", TEST_FILES_MAX, lambda ms: Fields({"duration": ms}, "tests").integer("duration", 0, TEST_MS_MAX)
+    )
+    return JobTests(passed, failed, skipped, failures, problem, ids, suite, durations)
 
 
 def _decode_failed_test(value: object) -> FailedTest:

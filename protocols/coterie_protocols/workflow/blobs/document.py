@@ -116,7 +116,12 @@ def parse_submission_untrusted(value: object) -> Submission:
         shared_secrets=fields.mapping("shared_secrets", ENTRIES_MAX, _parse_strings),
         approvers=fields.mapping("approvers", ENTRIES_MAX, lambda peers: tuple(map(PeerId, _parse_strings(peers)))),
         options=_parse_options(fields.raw("options")) if fields.has("options") else DEFAULT_OPTIONS,
+        splits=fields.mapping("splits", JOBS_MAX, _parse_shards),
     )
+
+
+def _parse_shards(value: object) -> dict[str, tuple[str, ...]]:
+    return Fields({"shards": value}, "splits").mapping("shards", JOBS_MAX, _parse_strings)
 
 
 def _parse_strings(value: object) -> tuple[str, ...]:

@@ -35,6 +35,9 @@ TRIGGER_FILTERS: Final = (
 def serialize_submission(submission: Submission) -> JsonObject:
     approvers: JsonObject = {environment: list(peers) for environment, peers in submission.approvers.items()}
     shared_secrets: JsonObject = {environment: list(names) for environment, names in submission.shared_secrets.items()}
+    splits: JsonObject = {
+        suite: {job: list(files) for job, files in shards.items()} for suite, shards in submission.splits.items()
+    }
     return {
         "plan": _serialize_plan(submission.plan),
         "event": submission.event,
@@ -48,6 +51,7 @@ def serialize_submission(submission: Submission) -> JsonObject:
         **({"shared_secrets": shared_secrets} if shared_secrets else {}),
         **({"approvers": approvers} if approvers else {}),
         **({"options": _serialize_options(submission.options)} if submission.options != DEFAULT_OPTIONS else {}),
+        **({"splits": splits} if splits else {}),
     }
 
 

@@ -20,6 +20,7 @@ from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.planning.calls import find_remote_call, format_workflow_ref
+from coterie_protocols.workflow.planning.splits import Shard
 from coterie_protocols.workflow.planning.static_contexts import build_strategy_context, get_host_urls
 from coterie_protocols.workflow.secrets.secret_validation import TOKEN_NAME, list_token_names
 
@@ -120,6 +121,7 @@ class JobConfig:
     host_urls: Mapping[str, str] = field(default_factory=dict[str, str])
     trace: JobTrace = field(default_factory=JobTrace)
     token_secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
+    shard: Shard | None = None
 
     def with_token(self, token: str) -> "JobConfig":
         """Return the configuration with the job's token in all secrets that refer to it."""

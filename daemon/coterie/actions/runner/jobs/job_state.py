@@ -108,7 +108,7 @@ class JobRuntimeState:
         self.background: BackgroundSteps
         """The job's background steps. Set only while steps are running."""
         self.timeouts = Timeouts()
-        self.reports = ReportSearch(config.workspace)
+        self.reports = ReportSearch(config.workspace, config.shard.suite if config.shard else "")
         self.step_lines = StepLines()
         self.step_numbers = count(1)
         self._path: list[str] = []

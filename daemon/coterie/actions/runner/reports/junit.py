@@ -9,6 +9,7 @@ from xml.parsers import expat
 import trio
 
 from coterie.actions.runner.output.masks import Masker
+from coterie.actions.runner.reports.durations import FileDurations
 from coterie.formats.failure_summary import summarize_failure
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.scheduling.tasks.step_records import (
@@ -56,10 +57,12 @@ class ReportReader:
         self._key = self._outcome = self._message = ""
         self._text: list[str] = []
         self._parser = expat.ParserCreate()
+        self._durations: FileDurations | None = None
 
-    def read(self, name: str, file: BinaryIO) -> None:
+    def read(self, name: str, file: BinaryIO, durations: FileDurations | None = None) -> None:
         """Add a report's tests, up to the first error or limit. Call this in a trio worker thread."""
         self._key, self._depth, fed, parsed = "", 0, 0, 0
+        self._durations = durations
         try:
             encoding = _UTF_16.get(file.read(2))
             file.seek(0)
@@ -102,6 +105,8 @@ class ReportReader:
         self._depth += 1
         if self._depth > NESTING_MAX or self._elements > ELEMENTS_MAX:
             raise _Rejected("it has too many elements")
+        if self._durations:
+            self._durations.start_element(tag, attributes)
         if tag == "testcase":
             if len(self._passed) + len(self._failed) >= TESTS_MAX:
                 raise _Rejected(f"there are more than {TESTS_MAX:,} tests")
@@ -116,6 +121,8 @@ class ReportReader:
 
     def _end(self, tag: str) -> None:
         self._depth -= 1
+        if self._durations and tag == "testsuite":
+            self._durations.end_suite()
         if self._outcome:
             self._parser.CharacterDataHandler = None
         if tag != "testcase" or not self._key:

@@ -9,8 +9,9 @@ import re
 import struct
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Generator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -18,10 +19,12 @@ from typing import BinaryIO, Final
 import trio
 
 from coterie.actions.runner.output.masks import Masker
+from coterie.actions.runner.reports.durations import SOURCE_SUFFIXES, FileDurations
 from coterie.actions.sandbox.untrusted_files import open_guarded, read_guarded
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.symlinks import is_inside
 from coterie_protocols.scheduling.tasks.step_records import JobTests
+from coterie_protocols.workflow.planning.splits import is_plain_path
 
 ENTRIES_MAX: Final = 300_000
 """The number of directory entries that are searched, nearest to the top first."""
@@ -41,10 +44,13 @@ _IMPORTING_ACTION: Final = re.compile(r"(?i)[^/]+/(checkout|cache(/restore)?|(ac
 
 
 class ReportSearch:
-    """The search for one job's reports. Create it before the job's first step."""
+    """The search for one job's reports. Create it before the job's first step. Only a shard has a `suite`."""
 
-    def __init__(self, workspace: Workspace) -> None:
+    def __init__(self, workspace: Workspace, suite: str = "") -> None:
         self._workspace = workspace
+        self._suite = suite
+        self._sources: list[str] = []
+        self._test_period = range(0)
         self._started_ns = time.time_ns() - round(TICK_S * 1e9)
         self._imports: list[range] = []
         self._problems: list[str] = []
@@ -65,15 +71,32 @@ class ReportSearch:
             while time.clock_gettime_ns(_FILE_CLOCK) < self._imports[-1].stop:  # noqa: ASYNC110 - a tick has no event
                 await trio.sleep(_TICK_S_MIN)
 
+    @contextmanager
+    def watch_tests(self) -> Generator[None]:
+        """Take the durations of test files from the reports that are written within the block."""
+        started_ns = time.clock_gettime_ns(_FILE_CLOCK)
+        try:
+            yield
+        finally:
+            self._test_period = range(started_ns, time.time_ns()) if self._suite else range(0)
+
     def collect(self, masker: Masker) -> JobTests | None:
         """Return the results in the job's reports, or None if there are none. This call blocks."""
-        reader = None
+        reader = durations = None
         for path, file in self._open_reports():
             from coterie.actions.runner.reports.junit import ReportReader  # lazy: most jobs have no reports
 
             reader = reader or ReportReader(masker)
-            reader.read(os.path.basename(path), file)
-        return reader.build_results(self._problems) if reader else None
+            if is_timed := os.fstat(file.fileno()).st_mtime_ns in self._test_period:
+                durations = durations or FileDurations(str(self._workspace.source), self._sources)
+                durations.start_report(path)
+            reader.read(os.path.basename(path), file, durations if is_timed else None)
+        results = reader.build_results(self._problems) if reader else None
+        if results is None or durations is None:
+            return results
+        files = durations.build_results().items()
+        shown = {path: ms for path, ms in files if is_plain_path(path) and not masker.reveals_secret(path)}
+        return replace(results, suite=self._suite, durations=shown)
 
     def _open_reports(self) -> Iterator[tuple[str, BinaryIO]]:
         root = self._workspace.root.parent.resolve() / self._workspace.root.name
@@ -104,6 +127,8 @@ class ReportSearch:
             subdirectories = {entry.name: entry.path for entry in entries if entry.is_dir(follow_symlinks=False)}
             git_dir = subdirectories.get(".git", git_dir)
             yield from [(entry.path, git_dir) for entry in entries if entry.name[-4:] == ".xml" and self._is_new(entry)]
+            if self._suite:
+                self._sources += [entry.path for entry in entries if entry.name.endswith(SOURCE_SUFFIXES)]
             if not (remaining := remaining - len(entries)):
                 self._problems.append(f"only the first {ENTRIES_MAX:,} files were searched")
                 return

@@ -117,6 +117,8 @@ def build_demand(
         "definition": digest_input([definition, plan.file, plan.env, asdict(plan.defaults), access]),
         "needs": digest_input(build_needs_context(config.task.needs)),
     }
+    if config.shard is not None:
+        inputs["division of the tests"] = digest_input(asdict(config.shard))
     caches = store.list_caches() if "restore" in request.cache_access else ()
     return Demand(
         inputs | machine,

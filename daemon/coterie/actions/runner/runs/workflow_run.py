@@ -1,7 +1,7 @@
 """Executes the jobs of a whole run, or of one of its tasks, on this machine in dependency order."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -22,6 +22,7 @@ from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.planning.run_options import add_environment
+from coterie_protocols.workflow.planning.splits import find_shard
 
 if TYPE_CHECKING:
     from coterie.actions.runner.reuse.job_reuse import JobReuse
@@ -144,6 +145,9 @@ class WorkflowRun(JobEvaluator):
         return get_denial_reason(job.workflow.submission, job.planned, self._request.task.approved)
 
     def _build_job_request(self, job: MatrixJob, config: JobConfig, log: LogWriter) -> JobRequest:
+        if splits := job.workflow.submission.splits:
+            matrix = [job.workflow.prefix + other.id for other in job.workflow.planned[job.planned.job]]
+            config = replace(config, shard=find_shard(splits, job.id, matrix))
         return JobRequest(
             config=config,
             job=self._request.adapt(add_environment(job.planned, job.workflow.submission.options)),

@@ -25,7 +25,7 @@ from coterie.system.disk import append_lines, require_known_format, translate_di
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.results import get_conclusion
-from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest, JobTests, LineRange
+from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest, JobTests, LineRange, encode_tests
 
 SCHEMA: Final = "coterie.local-run/1"
 _STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")
@@ -83,7 +83,7 @@ class SavedJob:
 
     def describe_tests(self) -> Any:
         """Return the job's test results as the daemon's API has them, or None."""
-        return self.tests and {key: value for key, value in asdict(self.tests).items() if key != "passed_ids"}
+        return self.tests and {key: value for key, value in encode_tests(self.tests).items() if key != "passed_ids"}
 
     def _explain_step(self, step: StepResult) -> str:
         error = select_error(step.annotations, step.reason)
@@ -145,7 +145,7 @@ class SavedRun:
         line_ranges = [[(lines.first, lines.last) for lines in step.line_ranges] for step in job.steps]
         details = {"causes": causes, "usage": usage, "times": times, "line_ranges": line_ranges}
         numbers = [step.number for step in job.steps]
-        tests = {"tests": asdict(job.tests)} if job.tests else {}
+        tests = {"tests": encode_tests(job.tests)} if job.tests else {}
         definition = self._describe_definition(job.id)
         self._append({"job": _encode_job(job), **details, "numbers": numbers, **tests, **definition})
 

@@ -1,0 +1,73 @@
+"""Tells the test runner of a shard which files to skip. Each argument matches exactly one absolute path."""
+
+import json
+import re
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Final
+
+import trio
+
+from coterie.actions.runner.files.exchange import UnexpectedFile
+from coterie.actions.runner.steps.step_context import StepContext
+from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.actions.sandbox.untrusted_files import open_guarded
+from coterie.actions.sandbox.workspace import Workspace
+from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE, find_obstacle
+
+ARGUMENTS_BYTES_MAX: Final = 96 * 1024
+"""Vitest's arguments, which npm joins into one. Further files run in every shard."""
+_NOT_PLANNED: Final = "only a submitted job is split, if its matrix has a `shard` key and is known at the start"
+_GLOB_SPECIAL: Final = re.compile(r"[^\w/.\-\x80-\U0010ffff]")
+_JEST_FILTER: Final = """const skipped = new Set({paths});
+// Jest 30 expects paths, and earlier versions objects.
+module.exports = (paths) => ({{ filtered: paths.filter((p) => !skipped.has(p)).flatMap((p) => [p, {{ test: p }}]) }});
+"""
+
+
+async def build_skip_variables(step: StepContext) -> dict[str, str]:
+    """Return the variables that a script asks for. One that is left unset skips nothing."""
+    job, variables = step.job, dict[str, str]()
+    shard, workspace = None if step.scope.path else job.config.shard, job.config.workspace
+    for name, runner in dict(match.group(0, 1) for match in SKIP_VARIABLE.finditer(step.use.step.run or "")).items():
+        own, skipped = (
+            [path for path in paths if path.endswith(".py") == (runner == "PYTEST")]
+            for paths in ((shard.own, shard.skipped) if shard else ((), ()))
+        )
+        if shard is None:
+            step.write(f"No test file is skipped: {find_obstacle(job.definition) or _NOT_PLANNED}.")
+        elif not skipped:
+            step.write("No test file is skipped: no other shard has a file with a recorded duration.")
+        elif not await trio.to_thread.run_sync(_has_any_file, workspace, own, abandon_on_cancel=True):
+            step.write("No test file is skipped: none of this shard's own files exists.")
+        else:
+            root = workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve()
+            variables[name], count = _format_value(step, runner, [f"{root}/{path}" for path in skipped])
+            step.write(f"Test files with recorded durations: {len(own)} for this shard, {count} skipped.")
+    return variables
+
+
+def _has_any_file(workspace: Workspace, paths: Sequence[str]) -> bool:
+    """Test runners fail if they find no test."""
+    root = workspace.root.parent.resolve() / workspace.root.name
+    for path in paths:
+        if file := open_guarded(workspace.source / path, root):
+            file.close()
+            return True
+    return False
+
+
+def _format_value(step: StepContext, runner: str, paths: Sequence[str]) -> tuple[str, int]:
+    """Return the value of a test runner's variable, and the number of files that it skips."""
+    if runner == "VITEST":  # it reads globs, and the shell splits the value at spaces
+        words = ["--exclude=" + _GLOB_SPECIAL.sub(lambda match: f"\\x{ord(match[0]):02x}", path) for path in paths]
+        count = sum(size <= ARGUMENTS_BYTES_MAX for size in accumulate(len(word.encode()) + 3 for word in words))
+        return " ".join(words[:count]), count
+    name = f"skip_{step.job.allocate_number()}{'.cjs' if runner == 'JEST' else '.txt'}"
+    ignored = "".join(f"--ignore={path}\n" for path in paths)
+    text = _JEST_FILTER.format(paths=json.dumps(paths)) if runner == "JEST" else ignored
+    try:
+        step.job.exchange.create(name, text.encode())
+    except UnexpectedFile as error:
+        raise JobStepFailed(str(error)) from None
+    return step.job.exchange.get_path(name), len(paths)
