@@ -1124,6 +1124,7 @@
         - test_a_reader_sees_nothing_of_another_repository_through_any_route
         - test_lists_counts_and_filters_cover_only_readable_runs
         - test_a_short_id_is_resolved_among_the_readable_runs
+        - test_reasons_cover_only_readable_repositories
         - test_a_repository_does_not_inherit_the_runs_of_its_namesake
     - promise: >-
         The change feed names only visible runs. Open streams end when the permission, the session or the link does.

@@ -1,5 +1,6 @@
 """An in-memory fake of registered workflows and watched repositories, for testing the trigger commands."""
 
+from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from coterie.cluster.triggers.polling_views import (
     LimitView,
     LookedAfterView,
     OwnerView,
+    ReasonsView,
     WebhookView,
 )
 from coterie.cluster.triggers.views import (
@@ -128,6 +130,9 @@ class FakeTriggers:
 
     def list_repositories(self) -> tuple[RepositoryView, ...]:
         return tuple(self.directories.values())
+
+    def list_reasons(self, name: str, commit: str, ids: Container[str] | None = None) -> ReasonsView:
+        return ReasonsView(())
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
         name = name or Path(directory).name

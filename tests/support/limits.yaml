@@ -218,6 +218,9 @@ Polling and events:
   coterie.forge.repositories.cursors:NOTE_CHARS_MAX: Full name of a ref. A push to a longer one starts nothing.
   coterie.forge.events.pushes:TAGS_PER_PUSH_MAX:
     Tags that appear or disappear between two polls. Above this, they start nothing.
+  coterie.forge.events.reasons:RECORDS_MAX: Commits of a repository for which it is known why workflows did not start
+  coterie.forge.events.reasons:RECORD_CHARS_MAX: All reasons for one commit. The remaining workflows are not listed.
+  coterie.forge.events.reasons:REASON_CHARS_MAX: Reason why one workflow did not start
   coterie.forge.repositories.recorder:FORGE_LAG_S:
     Assumed lag of the forge's replicas. A change that follows another this closely waits, unless a webhook reports it.
   coterie.forge.repositories.recorder:BACKLOG_S_MAX:

@@ -31,6 +31,7 @@ from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder
 from support.assembly import get_all_routes
+from support.repository_harness import RepositoryHarness
 from support.service_harness import REQUEST, ServiceHarness
 
 URL = "https://ci.example.org"
@@ -80,13 +81,14 @@ class WebHarness:
         slots: int = 1,
     ) -> None:
         self.node = ServiceHarness(tmp_path, history, number, slots, version=VERSION)
+        self._tmp_path = tmp_path
         self.member, self.service = self.node.peer_harness, self.node.service
         self.links, self.people = RunLinks(self.member.peer.node, self.member.key, url), FakePeople()
         self.overview, self.forwarded = OverviewService(self.service), list[str]()
         (tmp_path / "secret").write_text(f"{CLIENT_SECRET}\n")
         client = {"forge": FORGE, "client_id": "client", "client_secret_file": tmp_path / "secret"}
         config = WebServerConfig(url=url, sign_in=client if has_sign_in else None)
-        repositories = SimpleNamespace(list_repositories=self._list_repositories)
+        repositories = SimpleNamespace(list_repositories=self._list_repositories, list_reasons=self._list_reasons)
         services = (self.service, self.overview, self.links, self.node.registry, repositories, self.people)
         backend = Backend(self.member.replica, *services, has_sign_in)
         self.server = build_web_server(config, backend)
@@ -104,6 +106,9 @@ class WebHarness:
     async def forward(self, scope, receive, send) -> None:
         self.forwarded.append(scope["path"])
         await self._api(scope, receive, send)
+
+    def _list_reasons(self, *arguments):
+        return RepositoryHarness(self._tmp_path / "poller", node=self.node).service.list_reasons(*arguments)
 
     def _list_repositories(self) -> list[RepositoryView]:
         return [

@@ -643,6 +643,32 @@ class RepositoriesDocument(TypedDict):
     schema: Literal["coterie.repositories/1"]
 
 
+class ReasonDocument(TypedDict):
+    workflow: str
+    reason: str
+
+
+class ChangeDocument(TypedDict):
+    ref: str
+    pull_request: int
+    commit: str
+    at: str
+    reasons: list[ReasonDocument]
+    awaits_pull_request: bool
+
+
+class RepositoryReasonsDocument(TypedDict):
+    repository: str
+    problem: str
+    has_poller: bool
+    changes: list[ChangeDocument]
+
+
+class ReasonsDocument(TypedDict):
+    repositories: list[RepositoryReasonsDocument]
+    schema: Literal["coterie.reasons/1"]
+
+
 class LimitDocument(TypedDict):
     name: str
     limit: int

@@ -12,10 +12,12 @@ from coterie.cli.render.run_list import ListedRun, print_runs
 from coterie.cli.render.table_lines import wrap_message
 from coterie.cli.render.terminal_text import visible_width
 from coterie.cli.runs import head_runs
+from coterie.cli.runs import watch as watch_command
 from coterie.cli.runs.clone import Clone
 from coterie.cli.runs.head_runs import HeadRuns
 from coterie.cli.runs.list_filters import parse_filters
 from coterie.cli.runs.list_repositories import resolve_repository
+from coterie.cli.runs.reasons import explain_commit
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import NotFound, UserError
 from support.cli_runner import run_command
@@ -41,9 +43,22 @@ class ScriptedClient:
     def __init__(self, *polls: list[dict[str, Any]]) -> None:
         self._polls: Iterator[list[dict[str, Any]]] = iter(polls)
         self._last = polls[-1]
+        self.recent: list[dict[str, Any]] = []
+        self.changes: list[dict[str, Any]] = []
+        self.problem = ""
 
-    def run_rows(self, limit: int, commit: str = "") -> dict[str, Any]:
-        return {"rows": next(self._polls, self._last) if commit else []}
+    def run_rows(self, limit: int, commit: str = "", **_: str) -> dict[str, Any]:
+        return {"rows": next(self._polls, self._last) if commit else self.recent, "repositories": []}
+
+    def runs(self, limit: int) -> dict[str, Any]:
+        return {"runs": [{**row, "schema": "coterie.run/1", "status": "running"} for row in self.recent]}
+
+    def executions(self, limit: int) -> list[object]:
+        return []
+
+    def get(self, path: str, commit: str) -> dict[str, Any]:
+        state = {"problem": self.problem, "has_poller": not self.problem, "changes": self.changes}
+        return {"repositories": [{"repository": "example.org/acme/app", **state}]}
 
     def repositories(self) -> dict[str, Any]:
         return {"repositories": [{"repository": "example.org/acme/app"}, {"repository": "example.org/fork/app"}]}
@@ -92,6 +107,80 @@ def test_watch_leaves_submitted_and_newer_runs_to_the_choice_of_the_active_run(c
 def test_watch_gives_up_instead_of_following_an_unrelated_run(clone: Clone) -> None:
     with pytest.raises(NotFound, match=f"no run has started for commit {clone.commit[:7]}"):
         watch(clone, [], active=("other",), wait_s=0)
+
+
+def make_change(**changes: object) -> dict[str, Any]:
+    reasons = [{"workflow": "api.yml", "reason": "no changed path matches api/\x1b[2J\n"}]
+    subject = {"ref": "feature", "pull_request": 0, "commit": "1" * 40, "at": LONG_AGO}
+    return {**subject, "reasons": reasons, "awaits_pull_request": False, **changes}
+
+
+def watch_with(
+    clone: Clone, changes: list[dict[str, Any]], problem: str = "", wait_s: float | None = None
+) -> list[str]:
+    """Return the runs that are followed if one starts only at the third poll."""
+    client = ScriptedClient([], [], [], [make_row("late")])
+    client.changes, client.problem = changes, problem
+    runs = HeadRuns(cast(Client, client), clone)
+    return [row["run"] for row in runs.follow(runs.find((), wait_s))]
+
+
+def test_watch_says_immediately_why_nothing_started(clone: Clone, capsys: pytest.CaptureFixture[str]) -> None:
+    for changes, problem in (([make_change()], ""), ([], "it is archived")):
+        with pytest.raises(NotFound, match="no run has started"):
+            watch_with(clone, changes, problem)
+    _, reason, problem = capsys.readouterr().err.splitlines()
+    assert reason.startswith("  api.yml: no changed path matches api/")
+    assert reason.isprintable()
+    assert problem.endswith("is not being polled: it is archived")
+    clone.query("remote", "set-url", "origin", "git@example.org:acme/other.git")
+    with pytest.raises(NotFound, match="no machine polls its repository"):
+        watch_with(clone, [])
+
+
+def test_watch_waits_while_a_run_can_still_follow(clone: Clone, capsys: pytest.CaptureFixture[str]) -> None:
+    clone.query("remote", "set-url", "origin", "git@alias:acme/app.git")
+    assert watch_with(clone, [make_change(awaits_pull_request=True)]) == ["late"]
+    assert capsys.readouterr().err.count("api.yml") == 1
+    assert watch_with(clone, [make_change(ref="main")]) == ["late"]
+    assert watch_with(clone, [make_change()], wait_s=600) == ["late"]
+    assert watch_with(clone, [], "no machine is online", wait_s=600) == ["late"]
+    clone.query("tag", "v1")
+    assert watch_with(clone, [make_change()]) == ["late"]
+
+
+def test_watch_does_not_fall_back_to_the_run_of_another_repository(
+    clone: Clone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = ScriptedClient([])
+    client.recent = [make_row("theirs", repository="example.org/fork/app", head=clone.commit, workflow="CI")]
+    clone.query("remote", "set-url", "origin", "git@example.org:unlisted/app.git")
+    monkeypatch.chdir(clone.directory)
+    monkeypatch.setenv("XDG_STATE_HOME", str(clone.directory.parent / "state"))
+    monkeypatch.setattr(watch_command, "get_client", lambda _: client)
+    with pytest.raises(NotFound, match="no run has started"):
+        next(watch_command._select_runs(None, False, 0))
+
+
+@pytest.mark.parametrize("name", ["#12", "acme/app#12", "https://example.org/acme/app/pulls/12/files"])
+def test_explain_shows_the_newest_commit_of_a_pull_request(
+    name: str, clone: Clone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(clone.directory)
+    client, pull = ScriptedClient([]), {"event": "pull_request", "pull_request": 12, "workflow": "CI"}
+    row = make_row("mine", head="2" * 40, submitted_at="2021", status="success", **pull)
+    client.recent = [row, {**row, "run": "theirs", "repository": "example.org/fork/app"}]
+    client.changes = [make_change(pull_request=12, commit="2" * 40), make_change(pull_request=12), make_change()]
+    started, header, _ = explain_commit(cast(Client, client), name, NotFound("no such run")).format_lines()
+    assert started.endswith("CI (run mine, success)")
+    assert header == "not started for 2222222 on #12 in example.org/acme/app:"
+
+
+def test_explain_keeps_the_error_for_a_name_that_is_no_commit(clone: Clone, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(clone.directory)
+    for name, message in (("zzzz", "no such run"), ("abcd", "no such run"), ("HEAD", "no poller has recorded")):
+        with pytest.raises(NotFound, match=message):
+            explain_commit(cast(Client, ScriptedClient([])), name, NotFound("no such run"))
 
 
 def test_a_commit_identifies_a_clone_whose_remote_has_another_name(clone: Clone) -> None:

@@ -12,6 +12,7 @@ from coterie.cluster.triggers.polling_views import (
     AppKeyOperations,
     DiscoveryView,
     ForgeStatusProvider,
+    ReasonsView,
 )
 
 
@@ -64,6 +65,11 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
     async def repositories(registered: bool = False) -> views.RepositoriesView:
         """List the repositories of the coterie, with their problems. `registered` adds those that are not polled."""
         return build_listing(registered)
+
+    @routes.get("/v1/reasons", DASHBOARD, READER)
+    async def reasons(repository: str = "", commit: str = "") -> ReasonsView:
+        """List why workflows did not start for recent commits. Filter by a repository's full name or a SHA's prefix."""
+        return service.list_reasons(repository, commit)
 
     @routes.post("/v1/repositories", status=201)
     async def watch(body: bodies.WatchBody) -> views.RepositoryView:

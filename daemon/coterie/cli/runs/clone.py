@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.source.git.git_command import QUERY_S_MAX, GitFailed, query_git, run_git
-from coterie.actions.source.git.repository_names import find_repository_names
-from coterie.formats.documents import RunRowDocument
+from coterie.actions.source.git.repository_names import find_repository_names, list_remote_names
+from coterie.formats.documents import RepositoryDocument, RunRowDocument
 
 _PUSH_EVENTS: Final = frozenset({"push", "create", "pull_request", "merge_group"})
 _BRANCH: Final = "refs/heads/"
@@ -42,6 +42,20 @@ class Clone:
         hosted = [name for name in find_repository_names(self.directory) if not name.startswith("/")]
         return {row["repository"] for row in rows if row["repository"] in hosted or row["head"] in filter(None, known)}
 
+    def find_repositories(self, repositories: Sequence[RepositoryDocument], depth: int = 2) -> set[str]:
+        """Return the repositories that this is a clone of, or else those that share `depth` last parts with a remote.
+
+        The same repository has other hosts and paths in an SSH URL, and on other machines.
+        """
+        names = {
+            item["repository"]: {item["repository"].lower(), *item.get("bound_names", ())} for item in repositories
+        }
+        own = find_repository_names(self.directory)
+        if exact := {name for name, others in names.items() if not others.isdisjoint(own)}:
+            return exact
+        tails = {_get_tail(remote, depth) for remote in (list_remote_names(own[-1]) if own else ())}
+        return {name for name, others in names.items() if any(_get_tail(other, depth) in tails for other in others)}
+
     def list_head_names(self) -> tuple[set[str], set[str]]:
         """Return the branches under which HEAD may have been pushed, and its tags."""
         branches = {ref.removeprefix(_BRANCH) for ref in self.query("symbolic-ref", "-q", "HEAD")}
@@ -52,6 +66,10 @@ class Clone:
         """Return whether HEAD is on a remote branch, or there are none to compare it with."""
         remote = ("for-each-ref", "--count=1", "--format=%(refname)")
         return bool(self.query(*remote, "--contains=HEAD", "refs/remotes")) or not self.query(*remote, "refs/remotes")
+
+
+def _get_tail(name: str, depth: int) -> str:
+    return "/".join(name.lower().removesuffix(".git").split("/")[-depth:])
 
 
 def find_clone() -> Clone | None:

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import click
 
-from coterie.cli.options import daemon_options, run_argument, text_argument
+from coterie.cli.options import daemon_options, get_client, run_argument, text_argument
 from coterie.cli.render.execution_table import get_first_line
 from coterie.cli.render.formatting import format_cancellation, format_clock_time, get_job_name, map_peer_names
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
@@ -18,6 +18,7 @@ from coterie.client.calls.client import Document
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 from coterie.formats.short_names import hide_placeholder
+from coterie_protocols.errors import UserError
 
 DETAIL_LINES_MAX = 20
 HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
@@ -31,9 +32,20 @@ HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
 def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> None:
     """Explain why jobs or steps are waiting, were skipped or retried, or failed.
 
-    Explains the jobs of a run, or the steps of an execution.
+    Explains the jobs of a run, or the steps of an execution. If RUN is a recent commit, such as HEAD or 4ba9fea, or a
+    pull request, such as '#12', 'acme/app#12' or its URL, says which workflows started and why the others did not.
     """
-    client, target = find_run(socket, run)
+    try:
+        client, target = find_run(socket, run)
+    except UserError as error:
+        from coterie.cli.runs.reasons import explain_commit
+
+        explanation = explain_commit(get_client(socket), run, error)
+        if as_json:
+            print_json({"schema": "coterie.commit-explanation/1", **explanation._asdict()})
+        for line in () if as_json else explanation.format_lines():
+            print_text(line)
+        return
     context: list[str] = []
     if is_execution(target):
         document: Mapping[str, Any] = client.explain(target["id"], step)

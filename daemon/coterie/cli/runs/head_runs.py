@@ -1,15 +1,16 @@
 """Selects the runs that `coterie watch` follows inside a clone, and waits for them after a push."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from time import monotonic, sleep
 from typing import Final
 
-from coterie.actions.source.git.repository_names import find_repository_names
+from coterie.actions.source.git.repository_names import find_hosted_name, find_repository_names
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.clone import Clone, select_pushed_runs
+from coterie.cli.runs.reasons import ROWS_MAX, fetch_reasons, format_reasons
 from coterie.client.calls.client import Client
-from coterie.formats.documents import RepositoryDocument, RunRowDocument
+from coterie.formats.documents import RepositoryDocument, RepositoryReasonsDocument, RunRowDocument
 from coterie_protocols.errors import NotFound
 
 WAIT_S: Final = 30.0
@@ -18,7 +19,6 @@ DISCOVERY_WAIT_S: Final = 75.0
 POLL_INTERVAL_S: Final = 0.5
 RECENT_S: Final = 120.0
 """A finished run of HEAD that is older than this yields to a run that is in progress."""
-ROWS_MAX: Final = 200
 
 
 class HeadRuns:
@@ -31,6 +31,11 @@ class HeadRuns:
         self._repositories = client.repositories()["repositories"]
         self._clone_names = find_repository_names(clone.directory)
         self._foreign_names = self._find_foreign_names()
+        self._recent = client.run_rows(ROWS_MAX)["rows"]
+        self._known = clone.identify(self._recent) - self._foreign_names
+        self._named = clone.find_repositories(self._repositories)
+        self._own = self._named or self._known
+        self._printed: set[str] = set()
 
     def _find_foreign_names(self) -> set[str]:
         """Return the names of other repositories, such as forks, that may have runs of the same commit.
@@ -39,6 +44,16 @@ class HeadRuns:
         """
         own = [item for item in self._repositories if not _collect_names([item]).isdisjoint(self._clone_names)]
         return _collect_names(self._repositories) - _collect_names(own) if own else set()
+
+    def list_foreign_runs(self) -> set[str]:
+        """Return the IDs of the recent runs for commits of other repositories."""
+        return {row["run"] for row in self._recent if row["head"] and row["repository"] and not self.is_own(row)}
+
+    def is_own(self, row: RunRowDocument) -> bool:
+        """Return whether a run belongs to the clone's repository. On a forge, a shared commit may be that of a fork."""
+        is_forge = find_hosted_name(self._clone_names) and "/" in row["repository"]
+        names = (*self._named, *self._clone_names, *(() if is_forge else self._known))
+        return row["repository"].lower() in map(str.lower, names)
 
     def find(self, active: Collection[str], wait_s: float | None) -> list[RunRowDocument]:
         """Return the runs, or an empty list if the user more likely means one of the `active` runs.
@@ -54,32 +69,41 @@ class HeadRuns:
         if pushed and self._tags <= {row["tag"] for row in rows}:
             is_recent = any(seconds_between(row["ended_at"], None) < RECENT_S for row in pushed)
             return pushed if is_recent or not active else []
-        repositories = self._repositories
-        known = self._clone.identify(self._client.run_rows(ROWS_MAX)["rows"])
+        repositories, known = self._repositories, self._known
         if not (repositories or known) or (active and not self._expects_run(known)):
             return []
-        if wait_s is None:
-            wait_s = DISCOVERY_WAIT_S if any(item.get("mode") == "discovered" for item in repositories) else WAIT_S
-        return self._wait(pushed, wait_s)
+        if wait_s is not None:
+            return self._wait(pushed, wait_s, is_patient=True)
+        is_discovering = any(item.get("mode") == "discovered" for item in repositories)
+        may_be_polled = self._own or is_discovering or rows or self._clone.find_repositories(repositories, depth=1)
+        if not may_be_polled and self._clone.query("remote"):
+            message = f"no run has started for commit {self._clone.commit[:7]}, because no machine polls its repository"
+            raise NotFound(message, "run `coterie repository add`, and push again")
+        return self._wait(pushed, DISCOVERY_WAIT_S if is_discovering else WAIT_S, is_patient=False)
 
     def _expects_run(self, known: Collection[str]) -> bool:
         """Return whether HEAD seems to have been pushed to a repository whose pushes start runs."""
         is_known = not _collect_names(self._repositories).isdisjoint((*known, *self._clone_names))
         return is_known and self._clone.may_be_pushed()
 
-    def _wait(self, earlier: Sequence[RunRowDocument], wait_s: float) -> list[RunRowDocument]:
+    def _wait(self, earlier: Sequence[RunRowDocument], wait_s: float, *, is_patient: bool) -> list[RunRowDocument]:
         commit, deadline = self._clone.commit[:7], monotonic() + wait_s
-        print_message(f"waiting up to {wait_s:g} s for a run of commit {commit}")
         seen = {row["run"] for row in earlier}
         while True:
-            rows = self._fetch()
+            reasons, rows = self._fetch_reasons(), self._fetch()  # in this order, because a poller writes runs first
             if any(row["run"] not in seen for row in self._select(rows)):
                 return self._select(rows)
-            if monotonic() >= deadline:
+            self._print(format_reasons(reasons))
+            if monotonic() >= deadline or self._is_answered(reasons, rows, is_patient):
                 break
+            self._print([f"waiting up to {wait_s:g} s for a run of commit {commit}"])
             sleep(POLL_INTERVAL_S)
         if pushed := self._select(rows) or select_pushed_runs(rows):  # HEAD may have been pushed under another name
             return pushed
+        if any(item["changes"] or item["problem"] for item in reasons):
+            raise NotFound(
+                f"no run has started for commit {commit}", "to wait for one anyway: coterie watch --wait 120"
+            )
         raise NotFound(
             f"no run has started for commit {commit}",
             "check that it is pushed and matches a workflow's `on`; for polling problems: coterie repository list"
@@ -87,13 +111,44 @@ class HeadRuns:
             else "it is not on a remote branch; push it first: git push",
         )
 
+    def _is_answered(
+        self, reasons: Sequence[RepositoryReasonsDocument], rows: Sequence[RunRowDocument], is_patient: bool
+    ) -> bool:
+        """Return whether no further run is expected. A patient user also waits for a poller or a new pull request."""
+        if reasons and not is_patient and not any(item["has_poller"] for item in reasons):
+            return True
+        changes = [change for item in reasons for change in item["changes"]]
+        if not changes or any(change["awaits_pull_request"] for change in changes):
+            return False
+        refs = {change["ref"] for change in changes} | {row["branch"] or row["tag"] for row in rows}
+        has_pull_request = any(change["pull_request"] for change in changes)
+        defaults = {item.get("default_branch") for item in self._repositories if item["repository"] in self._own}
+        if is_patient and not has_pull_request and not self._branches <= defaults:
+            return False
+        return self._tags <= refs and (has_pull_request or not self._branches or not self._branches.isdisjoint(refs))
+
+    def _fetch_reasons(self) -> list[RepositoryReasonsDocument]:
+        return [
+            item
+            for item in fetch_reasons(self._client, self._clone.commit)
+            if item["repository"] in self._own or (item["changes"] and not self._own)
+        ]
+
+    def _print(self, lines: Iterable[str]) -> None:
+        """Print the lines, unless they have all been printed before."""
+        if not self._printed.issuperset(lines := list(lines)):
+            self._printed.update(lines)
+            for line in lines:
+                print_message(line)
+
     def follow(self, rows: Sequence[RunRowDocument]) -> Iterator[RunRowDocument]:
-        """Yield `rows`, and then the runs of HEAD that have started meanwhile."""
+        """Yield `rows`, and then the runs of HEAD that have started meanwhile. Then print why others did not start."""
         seen: set[str] = set()
         while rows:
             yield from rows
             seen.update(row["run"] for row in rows)
             rows = [row for row in self._select(self._fetch()) if row["run"] not in seen]
+        self._print(format_reasons([item for item in self._fetch_reasons() if item["changes"]]))
 
     def _fetch(self) -> list[RunRowDocument]:
         rows = self._client.run_rows(ROWS_MAX, commit=self._clone.commit)["rows"]

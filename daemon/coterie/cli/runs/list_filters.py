@@ -58,7 +58,7 @@ def filter_options(command: Command) -> Command:
 def parse_filters(options: Mapping[str, str | None]) -> dict[str, Any]:
     """Return the query parameters for the options that are set. Raise UserError for an invalid value."""
     filters: dict[str, Any] = {name: value.strip() for name, value in options.items() if value is not None}
-    parsers = {"status": _parse_status, "commit": _resolve_commit}
+    parsers = {"status": _parse_status, "commit": resolve_commit}
     filters |= {name: parse(filters[name]) for name, parse in parsers.items() if name in filters}
     if "branch" in filters:
         filters["ref"] = re.sub("^refs/(heads|tags)/", "", filters.pop("branch"))
@@ -74,7 +74,7 @@ def _parse_status(text: str) -> str:
     return status
 
 
-def _resolve_commit(text: str) -> str:
+def resolve_commit(text: str) -> str:
     from coterie.actions.source.git.git_command import query_git
 
     if re.fullmatch("[0-9a-f]{4,64}", text.lower()):

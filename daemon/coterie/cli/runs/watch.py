@@ -109,11 +109,11 @@ def watch(
 ) -> None:
     """Watch RUN until it finishes, and exit with its result.
 
-    Without RUN, watches the runs that the push of this clone's HEAD started, and waits for them if necessary. If there
-    is no such push, watches the active run.
+    Without RUN, watches the runs that the push of this clone's HEAD started, and waits for them if necessary. It says
+    why other workflows did not start. If there is no such push, watches the repository's active run.
 
-    Exits with 0 if every run succeeds, and 1 otherwise. Ctrl-C stops watching but does not cancel the run. With --json,
-    prints the run as one object per line whenever it changes.
+    Exits with 0 if every run succeeds, 5 if none has started, and 1 otherwise. Ctrl-C stops watching but does not
+    cancel the run. With --json, prints the run as one object per line whenever it changes.
     """
     exit_codes: dict[str, int] = {}
     for client, target in _select_runs(socket, as_json, wait_s) if run is None else [find_run(socket, run)]:
@@ -144,6 +144,7 @@ def _select_runs(
     from coterie.cli.local.local_client import LocalClient  # Not needed by `coterie run`.
     from coterie.cli.runs.clone import find_clone
     from coterie.cli.runs.head_runs import HeadRuns
+    from coterie.cli.runs.reasons import format_trigger
 
     local = LocalClient()
     running: list[tuple[Client, RunOrExecutionDocument]] = [
@@ -162,10 +163,12 @@ def _select_runs(
     else:
         if (clone := find_clone()) is not None and _can_filter_runs(client):
             head_runs = HeadRuns(client, clone)
+            foreign = head_runs.list_foreign_runs()
+            running = [item for item in running if get_target_id(item[1]) not in foreign]
             if rows := head_runs.find({get_target_id(document) for _, document in running}, wait_s):
                 for row in head_runs.follow(rows):
-                    ref = row["branch"] or row["tag"] or row["head_branch"]
-                    print_message(flatten_line(f"{row['workflow']}: {row['event']} of {row['head'][:7]} on {ref}"))
+                    place = "" if head_runs.is_own(row) else f" in {row['repository']}"
+                    print_message(flatten_line(f"{row['workflow']}: {format_trigger(row)}{place}"))
                     yield client, client.run(row["run"])
                 return
     yield _choose_active_run(running, as_json)
@@ -190,6 +193,7 @@ def _choose_active_run(
     if not running:
         raise NotFound("no runs are in progress", "to see the finished runs: coterie list")
     if len(running) == 1:
+        print_message(flatten_line(f"watching the run in progress, {_format_name(running[0][1])}"))
         return running[0]
     if as_json or not is_interactive():
         names = ", ".join(_format_name(document) for _, document in running)

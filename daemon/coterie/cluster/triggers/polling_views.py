@@ -1,8 +1,46 @@
-"""API views for `coterie github status`: which member polls each repository, when, and with what problems."""
+"""API views of polling: which member polls each repository, its problems, and why workflows did not start."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
+
+
+@dataclass(frozen=True, slots=True)
+class ReasonView:
+    """Why a workflow did not start. `workflow` is its file name, or empty if the reason is not specific to one."""
+
+    workflow: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeView:
+    """A commit of a branch or tag, or of a pull request, for which workflows did not start."""
+
+    ref: str
+    pull_request: int
+    commit: str
+    at: str
+    reasons: tuple[ReasonView, ...]
+    awaits_pull_request: bool
+    """Whether an open pull request is still at the branch's previous commit, so that its runs may follow."""
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryReasonsView:
+    """A repository's recent changes, newest first. `problem` says why it is not being polled."""
+
+    repository: str
+    problem: str
+    has_poller: bool
+    """Whether a machine is at least trying to poll it."""
+    changes: tuple[ChangeView, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ReasonsView:
+    repositories: tuple[RepositoryReasonsView, ...]
+    schema: Literal["coterie.reasons/1"] = "coterie.reasons/1"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,12 @@
 """API views and service protocols for registered workflows and repositories."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
-from coterie.cluster.triggers.polling_views import AppKeyOperations, ForgeStatusProvider
+from coterie.cluster.triggers.polling_views import AppKeyOperations, ForgeStatusProvider, ReasonsView
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
 
@@ -255,6 +255,10 @@ class RepositoryOperations(Protocol):
         self, text: str, token: str, options: AddOptions, is_automatic: bool | None, is_shared: bool, is_migration: bool
     ) -> PatternView:
         """Add or update a pattern, without adding its repositories."""
+        ...
+
+    def list_reasons(self, name: str, commit: str, ids: Container[str] | None = None) -> ReasonsView:
+        """Return why workflows did not start, optionally only for a full name, a commit's prefix or some `ids`."""
         ...
 
     def list_patterns(self) -> tuple[PatternView, ...]:

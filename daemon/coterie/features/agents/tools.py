@@ -13,6 +13,7 @@ from pydantic import Field
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.runs.explain import explain_run as explain_jobs
 from coterie.cli.runs.paused_jobs import list_pauses
+from coterie.cli.runs.reasons import explain_commit
 from coterie.cli.runs.targets import find_run_with, find_target, is_execution
 from coterie.cli.workflow.pause_options import build_pause_field
 from coterie.client.calls.client import Client, find_client
@@ -20,7 +21,7 @@ from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.features.agents.artifacts import list_artifacts, read_artifact
 from coterie.features.agents.debugging import resume_job, run_in_job
 from coterie.features.agents.logs import read_log_excerpt
-from coterie.features.agents.quoting import format_call, quote_name, quote_text
+from coterie.features.agents.quoting import format_call, quote_lines, quote_name, quote_text, take_last_lines
 from coterie.features.agents.reports import (
     FINISHED_STATUSES,
     format_coterie_report,
@@ -123,8 +124,11 @@ def get_logs(
 
 
 def explain_run(run: RunArgument, job: JobArgument = "") -> str:
-    """Explain why jobs are waiting, were skipped or failed."""
-    client, run_document = _resolve_run(run)
+    """Explain why jobs are waiting, were skipped or failed. Given a commit or `#PR`, why workflows did not start."""
+    try:
+        client, run_document = _resolve_run(run)
+    except UserError as error:
+        return "\n".join(take_last_lines(quote_lines(explain_commit(find_client(None), run, error).format_lines())))
     steps = explain_jobs(run_document, client.members(), job or None)["steps"]
     lines = [
         line

@@ -8,6 +8,7 @@ from coterie.forge.events.activities import Activity
 from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.events.merges import has_commit, is_contained, list_changed_paths, merge_pull_request
 from coterie.forge.events.pushes import BRANCH, Refs, read_commit
+from coterie.forge.events.reasons import ANY
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.forge_queries import Document
 from coterie_protocols.errors import TryLater
@@ -41,7 +42,7 @@ class PullRequestEvents:
         causers = {"opened": document.get("user"), "closed": document.get("merged_by")}  # it names no others
         changed = await list_changed_paths(git, base, head)
         message = get_string_at(await read_commit(git, head), "message")
-        is_skipped = pull_request["state"] == "open" and find_skip_marker(message)
+        marker = pull_request["state"] == "open" and find_skip_marker(message)
         is_fork, default = is_from_fork(pull_request) and not was_merged, self.refs.get(subscription.default_ref)
         events: list[RepositoryEvent] = []
         for action, detail, extra in activities:
@@ -49,7 +50,10 @@ class PullRequestEvents:
             subject = f"{number}/{action}/{head}/{detail}".rstrip("/")
             event = RepositoryEvent("pull_request", subject, ref, commit, "", payload, changed, number, is_fork)
             event = event.caused_by(causers.get(action))
-            events += [] if is_skipped else [event]
+            if marker:
+                self.workflows.reasons.decline(event, ANY, f"the commit message contains {marker}")
+            else:
+                events.append(event)
             if default is not None and subscription.allows(subscription.default_ref):
                 events.append(
                     replace(

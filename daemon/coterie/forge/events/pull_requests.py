@@ -30,6 +30,7 @@ from coterie.forge.events.pull_request_events import PullRequestEvents, is_from_
 from coterie.forge.events.pull_request_memory import HeldPullRequest, PullRequestMemory
 from coterie.forge.events.pushers import FORGE_ACTIONS_USERS, PusherFinder
 from coterie.forge.events.pushes import BRANCH, Refs
+from coterie.forge.events.reasons import PUSHED_BY_JOB
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, parse_time
@@ -61,7 +62,7 @@ class PullRequestSync:
 
     async def run(self) -> None:
         """Handle every change since the cursors. Pull requests that exist at the first sync trigger nothing yet."""
-        recorder, cursors = self.recorder, self.recorder.snapshot.values
+        recorder, cursors, reasons = self.recorder, self.recorder.snapshot.values, self.workflows.reasons
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
         failed_ms = inf if NEWEST_KEY in cursors else recorder.begin_first_read(NEWEST_KEY)
         newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
@@ -99,8 +100,12 @@ class PullRequestSync:
                 is_old = newest is None and number not in missed
                 events = [] if is_old or pull_request is None else await self._handle(number, old, pull_request)
                 if events is not None:
-                    await recorder.record(subject, changes[subject], await self.workflows.build_runs(events))
+                    if await recorder.record(subject, changes[subject], await self.workflows.build_runs(events)):
+                        reasons.finish(subject, changes[subject])
                     self.job_pushes.discard_edits(number)
+                elif held := self.memory.held.get(number):
+                    reasons.decline_all(subject, held.document["head"]["sha"], held.notice, is_held=True)
+                    reasons.finish(subject, _to_cursors(subject, old))
         await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
 
     async def _handle(self, number: int, old: State, pull_request: Document) -> list[RepositoryEvent] | None:
@@ -165,6 +170,8 @@ class PullRequestSync:
                 what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
                 notice = f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
                 self._hold(number, HeldPullRequest(pull_request, activities, "", notice, request.id))
+            if decision == "rejected":
+                self.workflows.reasons.decline_all(f"{PULL_PREFIX}{number}", head, "the fork's commit was not approved")
             if decision != "approved":
                 return [] if decision == "rejected" else None
         elif is_fork and pull_request["state"] != "open":
@@ -174,11 +181,10 @@ class PullRequestSync:
             if pusher.get("login", UNKNOWN_USER) == UNKNOWN_USER:  # a fork may be private, and a log forgets
                 pusher = await self.pushers.find_in_timeline(number, head)
             events = [_attribute(event, pusher) for event in events]
-        return [
-            item
-            for item in events
-            if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
-        ]
+        pushes = [item for item in events if item.payload["action"] == "synchronize" and not is_fork]
+        if by_forge := [item for item in pushes if item.actor in FORGE_ACTIONS_USERS]:
+            self.workflows.reasons.decline_all(f"{PULL_PREFIX}{number}", head, PUSHED_BY_JOB)
+        return [item for item in events if item not in by_forge]
 
     def _hold(self, number: int, held: HeldPullRequest) -> None:
         if held.request is not None:

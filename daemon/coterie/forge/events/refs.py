@@ -10,6 +10,7 @@ from coterie.forge.events.job_pushes import JobPushes
 from coterie.forge.events.merges import has_ancestor
 from coterie.forge.events.pushers import FORGE_ACTIONS_USERS, PusherFinder, Pushers, RefUpdate
 from coterie.forge.events.pushes import TAG, iter_changed_refs, read_commit, read_push
+from coterie.forge.events.reasons import PUSHED_BY_JOB
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import RefChanges
 from coterie.forge.repositories.progress import Progress
@@ -52,7 +53,8 @@ class RefSync:
                         await self.prepare_head(changes.after[ref])
                 with self.progress.isolate():
                     runs = await self.workflows.build_runs(await self._build_events(ref, changes))
-                    await recorder.record(ref, pushed[ref], runs)
+                    if await recorder.record(ref, pushed[ref], runs):
+                        self.workflows.reasons.finish(ref, pushed[ref])
 
     async def _build_events(self, ref: str, changes: RefChanges) -> list[RepositoryEvent]:
         """Return those events of a created, moved or deleted ref that start workflows. Raise UserError on failure."""
@@ -60,14 +62,21 @@ class RefSync:
         after = current
         for _ in range(REWINDS_MAX):
             rewound = self.job_pushes.rewind(ref, before, after)
+            if rewound != after:
+                self._decline_job_push(ref, after)
             if rewound not in (before, after) and not await self._is_visible_push(rewound, current):
                 return []
             after = rewound
             events = await self._build_events_until(ref, changes, after) if after != before else []
             if self.finder is None or not any(event.actor in FORGE_ACTIONS_USERS for event in events):
                 return events
+            self._decline_job_push(ref, after)
             after = await self.finder.rewind_forge_jobs(ref, before, after)
         return []
+
+    def _decline_job_push(self, ref: str, commit: str) -> None:
+        if commit.strip("0"):
+            self.workflows.reasons.decline_all(ref, commit, PUSHED_BY_JOB)
 
     async def _peel(self, ref: str, id_: str) -> str:
         """Return the commit behind a tag of a tag, as the relay records it. Git before 2.45 lists the inner tag."""

@@ -24,6 +24,7 @@ from coterie.forge.check_names import read_workflow_name
 from coterie.forge.events.events import RepositoryEvent, get_account_id
 from coterie.forge.events.payloads import complete_event, describe_sender
 from coterie.forge.events.pushes import read_commit
+from coterie.forge.events.reasons import STAYS_ON_FORGE, ReasonCollector
 from coterie.forge.repositories.commit_files import list_workflow_files, pack_commit, read_workflow_files
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
@@ -94,6 +95,7 @@ class CommitWorkflows:
     synced: int = 0
     outages: HostOutages | None = None
     """None for a command, which reports a temporary failure instead of retrying."""
+    reasons: ReasonCollector = field(default_factory=ReasonCollector)
     _trees: dict[str, str] = field(default_factory=dict[str, str])
     _files: dict[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
     _archives: dict[tuple[str, ...], Cid] = field(default_factory=dict[tuple[str, ...], Cid])
@@ -123,14 +125,19 @@ class CommitWorkflows:
         if event.name not in self.subscription.served_events:
             return []
         paths: list[str] = []
+        self.reasons.begin(event)
         # A fork's approval request would be a status on the forge.
         may_be_shadowed = not event.is_fork and event.name != "pull_request_target"
         for path, text in (await self.read_files(event.commit)).items():
             is_shadowed = may_be_shadowed and self.subscription.get_mode(path) == "shadow"
             if not is_shadowed and not self.is_enabled(path, text):
+                self.reasons.decline(event, path, STAYS_ON_FORGE, is_triggered=event.name in text)  # saves parsing it
                 continue
             # A large file, or many patterns and changed paths, can take seconds.
-            if await trio.to_thread.run_sync(_is_started, path, text, event, abandon_on_cancel=True):
+            reason, is_triggered = await trio.to_thread.run_sync(_decide, path, text, event, abandon_on_cancel=True)
+            if reason:
+                self.reasons.decline(event, path, reason, is_triggered=is_triggered)
+            else:
                 paths.append(path)
         return paths
 
@@ -152,8 +159,14 @@ class CommitWorkflows:
         """
         runs, earlier = list[Submit](), Counter[str]()
         for event in events:
-            paths = [path for path in await self.select(event) if not self._has_run(path, event)]
+            selected = await self.select(event)
+            paths = [path for path in selected if not self._has_run(path, event)]
             returned = await self.subscription.find_returned(paths)
+            for path in selected:
+                if path in returned:
+                    self.reasons.decline(event, path, STAYS_ON_FORGE)
+                else:
+                    self.reasons.start(event, path)
             paths = [path for path in paths if path not in returned]
             complete = await complete_event(self.subscription, self.git, event) if paths else event
             for path in paths:
@@ -437,15 +450,17 @@ def _contain_planning_errors(path: str) -> Generator[None]:
         raise
 
 
-def _is_started(path: str, text: str, event: RepositoryEvent) -> bool:
-    """Return whether an event starts a workflow, or reports that it is invalid."""
+def _decide(path: str, text: str, event: RepositoryEvent) -> tuple[str, bool]:
+    """Return why an event neither starts a workflow nor reports it as invalid, and whether `on` lists the event."""
     triggers = _parse(path, text)
     if isinstance(triggers, UserError):
-        return event.name == "push" or (event.is_fork and event.payload.get("action") in ("opened", "synchronize"))
+        is_new_fork_commit = event.is_fork and event.payload.get("action") in ("opened", "synchronize")
+        return ("", True) if event.name == "push" or is_new_fork_commit else ("it is invalid", False)
     decision = decide(triggers, event.name, event.payload, event.changed)
-    if not decision.starts and any(trigger.event == event.name for trigger in triggers):
+    is_triggered = any(trigger.event == event.name for trigger in triggers)
+    if not decision.starts and is_triggered:
         log.info("workflow filtered out", workflow=path, ref=event.ref, reason=decision.reason)
-    return decision.starts
+    return "" if decision.starts else decision.reason, is_triggered
 
 
 @lru_cache(maxsize=PARSED_MAX)

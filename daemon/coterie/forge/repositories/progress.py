@@ -4,6 +4,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from coterie.forge.events.reasons import ReasonCollector
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
@@ -20,6 +21,7 @@ class Progress:
     errors: list[UserError] = field(default_factory=list[UserError])
     notices: dict[str, str] = field(default_factory=dict[str, str])
     approvals: set[RunId] = field(default_factory=set[RunId])
+    reasons: ReasonCollector = field(default_factory=ReasonCollector)
 
     @contextmanager
     def isolate(self) -> Generator[None]:

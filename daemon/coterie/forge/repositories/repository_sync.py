@@ -24,6 +24,7 @@ from coterie.forge.events.pull_request_memory import PullRequestMemory
 from coterie.forge.events.pull_requests import PullRequestSync
 from coterie.forge.events.pushers import PusherFinder, Pushers
 from coterie.forge.events.pushes import Refs, read_refs
+from coterie.forge.events.reasons import REASONS, RECORDS_MAX, ReasonCollector, ReasonRecord, publish_record
 from coterie.forge.events.refs import RefSync
 from coterie.forge.events.releases import sync_releases
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
@@ -35,6 +36,7 @@ from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.recorder import ChangeRecorder, PollMemory
 from coterie.forge.repositories.subscription import Subscription
+from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotAllowed, UserError
@@ -89,6 +91,8 @@ class SyncState:
     outages: HostOutages = field(default_factory=HostOutages)
     open_records: OpenRecords = field(default_factory=OpenRecords)
     approvals: set[RunId] = field(default_factory=set[RunId])
+    reasons: set[ReasonRecord] = field(default_factory=set[ReasonRecord])
+    """Those of the last poll, without their time. A held pull request has the same at every poll."""
     registered_from: object = None
     registered_names: set[str] = field(default_factory=set[str])
     workflow_problems: dict[str, str] = field(default_factory=dict[str, str])
@@ -180,8 +184,10 @@ class RepositorySync:
         subscription, progress = state.subscription, Progress()
         lag_s = 0.0 if subscription.repository.host_type == "directory" else self.lag_s
         recorder = ChangeRecorder(self.starter.automatic, subscription.cursors, state.memory, lag_s)
+        began_ms = self.starter.node.now().wall_ms
         with progress.isolate():
             await self._sync(state, recorder, progress, is_leader, pushers)
+        await self._publish_reasons(state, progress.reasons, recorder.snapshot, began_ms)
         state.fetch_error = state.fetch_error or next(filter(is_temporary, progress.errors), None)
         problem = format_with_hint(progress.errors[0]) if progress.errors else ""
         if problem and problem != state.problem:
@@ -198,6 +204,22 @@ class RepositorySync:
         if is_leader:
             await self.publish_problems(subscription.repository, state.problems)
         return inf if problem else recorder.repeat_at
+
+    async def _publish_reasons(
+        self, state: SyncState, reasons: ReasonCollector, before: CursorSnapshot, time_ms: int
+    ) -> None:
+        """Record why workflows did not start. A failure loses only the explanation, and is not retried."""
+        node, repository = self.starter.node, state.subscription.repository
+        if not self._may_publish or node.coterie.repositories.get(repository.id) is None:
+            return
+        try:
+            with contain_errors():
+                records = list(reasons.build_records(before, state.subscription.cursors))
+                fresh, state.reasons = [item for item in records if item not in state.reasons], set(records)
+                for record in fresh[:RECORDS_MAX]:
+                    await publish_record(node, repository.id, replace(record, time_ms=time_ms))
+        except UserError as error:
+            log.warning("cannot record why workflows did not start", repository=repository.name, reason=error.message)
 
     async def wait_for_confirmation(self, repository: Repository, ref: str, commit: str) -> None:
         """Give the voters time to settle the push of a commit. A run that builds on a losing transition is lost too.
@@ -252,7 +274,8 @@ class RepositorySync:
         progress.notices["token"] = subscription.notice
         if not state.refs and list_recorded_refs(cursors) and not recorder.confirm_absence("refs"):
             return  # otherwise every ref would count as a new push when it returns
-        workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced, state.outages)
+        synced = recorder.snapshot.synced
+        workflows = CommitWorkflows(self.starter, subscription, git, synced, state.outages, progress.reasons)
         job_pushes, logins = (
             JobPushes(self.starter.node, repository.id, overdue),
             {key: item.login for key, item in pushers.items()},
@@ -384,5 +407,5 @@ class RepositorySync:
         async with state.lock if state else trio.Lock():
             await self.unregister(repository)
             if self._may_publish:
-                topics = (PROBLEMS, REPORT_PROBLEMS, DELETED_WORKFLOWS, *subjects)
+                topics = (PROBLEMS, REPORT_PROBLEMS, DELETED_WORKFLOWS, REASONS, *subjects)
                 await delete_repository(self.starter.node, repository.id, topics)

@@ -7,10 +7,12 @@ from typing import Final
 
 from coterie.cluster.diagnosis.rule_support import describe_reused_gates, describe_unshared_workflows
 from coterie.cluster.repository_records import read_notes
+from coterie.cluster.triggers.polling_views import ChangeView, ReasonView, RepositoryReasonsView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
-from coterie.cluster.workflow_modes import OTHERS, get_mode, list_interrupted, read_modes
+from coterie.cluster.workflow_modes import OTHERS, get_file_name, get_mode, list_interrupted, read_modes
 from coterie.forge.credentials.tokens import format_token_advice, needs_new_token
+from coterie.forge.events.reasons import read_records
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.sync.added_poller import READY, read_pollers
@@ -92,6 +94,33 @@ def build_repository_view(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
         ),
     )
+
+
+def build_reasons_view(node: Node, repository: Repository, poller: PeerId | None, commit: str) -> RepositoryReasonsView:
+    """Return why workflows did not start. Everyone who can read the repository sees this, so it names no machine."""
+    records = [item for item in read_records(node, repository.id) if item.reasons and item.commit.startswith(commit)]
+    cursors = SharedCursors(node, repository.cursor_topic).read() if records else {}
+    heads = {head for key, head in cursors.items() if _OPEN_PULL_REQUEST.fullmatch(key)}
+    held = {record.commit for record in records if record.is_held}
+    changes = (
+        ChangeView(
+            ref=""
+            if (pull := _OPEN_PULL_REQUEST.fullmatch(f"{item.subject}/head"))
+            else item.subject.split("/", 2)[-1],
+            pull_request=int(pull[1]) if pull else 0,
+            commit=item.commit,
+            at=format_rfc3339(item.time_ms),
+            reasons=tuple(ReasonView(get_file_name(path), reason) for path, reason in item.reasons),
+            awaits_pull_request=item.before in heads and item.commit not in heads | held,
+        )
+        for item in records
+    )
+    if repository.state or poller is None:
+        problem = next(list_access_problems(node, repository, poller))
+        return RepositoryReasonsView(repository.name, problem, False, tuple(changes))
+    is_failing = read_pollers(node, repository).get(poller, READY) != READY
+    problem = "its poller cannot read it; see: coterie repository list" if is_failing else ""
+    return RepositoryReasonsView(repository.name, problem, True, tuple(changes))
 
 
 def _check_callers(node: Node, shared: Repository) -> Iterator[str]:

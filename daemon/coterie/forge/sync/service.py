@@ -1,7 +1,7 @@
 """The daemon component for repositories: the commands, the three pollers and the webhook."""
 
 import os
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -12,7 +12,7 @@ import trio
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.singleton_tasks import SingletonTasks
-from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
+from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, ReasonsView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import AddOptions, PatternView, RepositoryView
 from coterie.forge.client.clients import ForgeClients
@@ -36,6 +36,7 @@ from coterie.forge.sync.discovery import DiscoveryPoller
 from coterie.forge.sync.discovery_status import build_owner_view, build_polled_view, format_time
 from coterie.forge.sync.lister import ListRepositories, RepositoryLister
 from coterie.forge.sync.listing import (
+    build_reasons_view,
     build_repository_view,
     get_poll_time,
     list_access_problems,
@@ -273,6 +274,14 @@ class RepositoryService:
         """Return all repositories, with this machine's watched directories first."""
         files = self._registry.list_files()
         return tuple(self._build_view(repository, files) for repository in self._list_records(files))
+
+    def list_reasons(self, name: str, commit: str, ids: Container[str] | None = None) -> ReasonsView:
+        views = (
+            build_reasons_view(self._node, repository, self._find_poller(repository), commit.lower())
+            for repository in sorted(self._list_records(), key=lambda repository: repository.state)
+            if name.lower() in ("", repository.name.lower()) and (ids is None or repository.id in ids)
+        )
+        return ReasonsView(tuple(views))
 
     def _list_records(self, files: Sequence[RegisteredFile] = ()) -> list[Repository]:
         watched = self.watcher.entries

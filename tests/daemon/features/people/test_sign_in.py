@@ -21,6 +21,7 @@ from coterie.cluster.views import ObstacleView
 from coterie.features.people.settings import WebServerConfig
 from coterie.features.people.web.sessions import SESSION_S, PersonSessions
 from coterie.forge.client.api import GitHubApi
+from coterie.forge.events.reasons import ReasonRecord, publish_record
 from coterie.forge.hosts import parse_host
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Note
@@ -125,6 +126,20 @@ async def test_a_short_id_is_resolved_among_the_readable_runs(web: WebHarness, a
         assert await get(path.format(visible[:12])) == await get(path.format(visible[0])) == (200, visible)
         assert await get(path.format(hidden[:12])) == await get(path.format("0" * 12))
     assert "2 runs have an ID that starts like this" in (await get(f"/v1/runs/{twin[0]}"))[1]
+
+
+async def test_reasons_cover_only_readable_repositories(web: WebHarness) -> None:
+    node = web.member.peer.node
+    await save_repository(node, replace(APP, former_names=HIDDEN.name))
+    for repository in (APP, HIDDEN):
+        record = ReasonRecord("refs/heads/main", "a" * 40, "", 0, 1, False, (("ci.yml", repository.full_name),))
+        await publish_record(node, repository.id, record)
+    assert "acme" not in (await web.browser.get("/v1/reasons")).text
+    await web.sign_in()
+    for query in ({}, {"commit": "AAAA"}, {"repository": APP.name}):
+        (listed,) = (await web.browser.get("/v1/reasons", params=query)).json()["repositories"]
+        assert listed["changes"][0]["reasons"] == [{"workflow": "ci.yml", "reason": "acme/app"}]
+    assert (await web.browser.get("/v1/reasons", params={"repository": HIDDEN.name})).json()["repositories"] == []
 
 
 async def test_a_repository_does_not_inherit_the_runs_of_its_namesake(web: WebHarness) -> None:

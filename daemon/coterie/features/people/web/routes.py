@@ -322,6 +322,12 @@ async def _list_approvals(call: Call) -> Application:
     return build_json_response(await backend.overview.list_approvals(list_approvable))
 
 
+@_serves("GET /v1/reasons", READER)
+async def _list_reasons(call: Call) -> Application:
+    name, commit = (call.request.query_params.get(key, "") for key in ("repository", "commit"))
+    return build_json_response(call.backend.repositories.list_reasons(name, commit, call.viewer.readable))
+
+
 class _Workflow(NamedTuple):
     repository_id: str
     file: str
