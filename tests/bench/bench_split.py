@@ -123,7 +123,7 @@ def read_tests(files: Mapping[str, bytes], *reports: Path) -> dict[tuple[str, st
 
 
 def simulate(shards_s: Sequence[float], slow: int, slowdown: float) -> float:
-    """Return the seconds from submission until the last shard ends. Member `slow` takes `slowdown` times longer."""
+    """Return the seconds until the last shard ends. Member `slow` takes `slowdown` times as long."""
     names = ["founder", *(f"m{number}" for number in range(1, MEMBERS))]
     swarm = Swarm(SwarmSettings(seed=1), [Member(name, slots=1) for name in names], [Delay(0.001, 0.02)])
 
@@ -145,7 +145,7 @@ def simulate(shards_s: Sequence[float], slow: int, slowdown: float) -> float:
 
 
 def measure_simulated(tests: Sequence[tuple[str, float]]) -> Iterator[Figure]:
-    """Report the mean over all choices of the slow member. No division of the files can beat the average load or the slowest file."""
+    """Average over each choice of the slow member. No division beats the average load or the slowest file."""
     files_s: dict[str, float] = {}
     for path, seconds in tests:
         files_s[path] = files_s.get(path, 0) + seconds

@@ -371,6 +371,7 @@ Commands, dashboard and test reports:
   coterie_protocols.workflow.planning.splits:ASSIGNED_CHARS_MAX: Length of the paths of all divided files in a run
   coterie.actions.runner.steps.skipped_files:ARGUMENTS_BYTES_MAX: >-
     Size of a shard's arguments for Vitest. The fastest files beyond it run in every shard.
+  coterie_protocols.workflow.planning.splits:CALLS_MAX: Calls of reusable workflows in a run whose tests can be split
   coterie.cluster.runs.splitter:RUNS_SEARCHED_MAX: Earlier runs that are searched for the durations of test files
   coterie.cluster.runs.splitter:WAIT_S_MAX: Time that a submission waits for those durations
   coterie_protocols.scheduling.tasks.step_records:FAILED_TESTS_MAX: Failed tests of a job that are described

@@ -41,7 +41,8 @@ class Splitter:
         if not SKIP_VARIABLE.search(data.decode()):
             return op
         submission, durations = decode_submission_untrusted(data), Durations()
-        suites = find_suites(submission)
+        if not (suites := find_suites(submission)):
+            return op
         wanted = [suite for suite in suites if len(suite.shards) > 1]
         with trio.move_on_after(WAIT_S_MAX):
             for run in list(islice(self._iter_trusted_runs(op, submission.git.default_branch), RUNS_SEARCHED_MAX)):

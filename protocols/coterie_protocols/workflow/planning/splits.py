@@ -31,6 +31,8 @@ FILE_OVERHEAD_MS: Final = 50
 """The time to load a file, which test times omit."""
 ASSIGNED_CHARS_MAX: Final = 1_000_000
 """The total length of the paths in a plan. Further suites are not divided."""
+CALLS_MAX: Final = 32
+"""The calls of reusable workflows that are planned early to find suites. A matrix can multiply them."""
 _PER_SHARD: Final = re.compile(rf"matrix|matrix\.{SHARD_KEY}(\..*)?|strategy(\.job-index)?", re.IGNORECASE)
 _PER_TASK: Final = re.compile(r"needs(\..*)?|github(\.run_attempt)?", re.IGNORECASE)
 """The context paths for which the tasks of a called workflow can see different values."""
@@ -60,14 +62,15 @@ class Shard:
 def find_suites(submission: Submission) -> list[Suite]:
     """Return the suites of the jobs that ask to be split and can be, including those of called workflows."""
     suites: list[Suite] = []
-    workflows = [(submission, "")]
+    workflows, calls = [(submission, "")], 0
     for workflow, prefix in workflows:
         for key, matrix in groupby(workflow.plan.jobs, lambda job: job.job):
             jobs = [job for job in matrix if not job.deferred and will_run(job, workflow.options)]
             if jobs and jobs[0].call is None:
                 suites += _group_shards(jobs, prefix, qualify_name(prefix, key))
-            for job in jobs if len(workflows) < JOBS_MAX else ():
-                if job.call and not _reads(_PER_TASK, job.call.with_):
+            for job in jobs:
+                if job.call and calls < CALLS_MAX and not _reads(_PER_TASK, job.call.with_):
+                    calls += 1
                     contexts = build_static_contexts(workflow)
                     contexts |= {"matrix": dict(job.matrix), "strategy": build_strategy_context(job.strategy)}
                     with suppress(UserError):  # the error is reported when the job runs

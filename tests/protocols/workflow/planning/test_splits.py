@@ -11,7 +11,7 @@ from coterie_protocols.workflow.blobs.document import decode_submission_untruste
 from coterie_protocols.workflow.model import RunOptions, Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.planning.run_options import will_run
-from coterie_protocols.workflow.planning.splits import assign_files, assign_suites, find_shard, find_suites
+from coterie_protocols.workflow.planning.splits import CALLS_MAX, assign_files, assign_suites, find_shard, find_suites
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 TEST = {"run": "pytest ${COTERIE_PYTEST_SKIP:+@$COTERIE_PYTEST_SKIP}"}
@@ -89,6 +89,11 @@ def test_a_job_is_not_split_unless_it_asks_and_its_shards_are_alike(job: dict) -
 def test_a_called_workflow_is_split_if_its_inputs_are_known(shards: str, suites: list[list[str]]) -> None:
     called = make_job({"shard": "${{ fromJSON(inputs.shards) }}"})
     assert list_shards(plan({"uses": CALLED, "needs": "first", "with": {"shards": shards}}, called=called)) == suites
+
+
+def test_only_the_first_calls_are_searched() -> None:
+    caller = {"uses": CALLED, "strategy": {"matrix": {"n": list(range(CALLS_MAX + 1))}}}
+    assert len(list_shards(plan(caller))) == CALLS_MAX
 
 
 def test_a_shard_skips_nothing_if_another_is_missing_from_its_matrix() -> None:

@@ -44,9 +44,7 @@ class FileDurations:
             # pytest's `file` is where a test is defined, which can be a base class in another file.
             file = attributes.get("file", "")
             name = attributes.get("classname", "") if not file or file.endswith(".py") else file
-            if name not in self._found:
-                self._found[name] = self._find_file(name) if len(name) <= TEST_TEXT_CHARS_MAX else ""
-            self._suite[self._found[name]] += _parse_ms(attributes)
+            self._suite[self._find_file(name) if len(name) <= TEST_TEXT_CHARS_MAX else ""] += _parse_ms(attributes)
 
     def end_suite(self) -> None:
         """The time of a suite with a single file includes that file's setup."""
@@ -63,6 +61,8 @@ class FileDurations:
     def _find_file(self, name: str) -> str:
         """Return the match that is nearest to the report and then to the top, or "" unless there is exactly one."""
         for ending in _iter_endings(name):
+            if ending in self._found:
+                return self._found[ending]
             namesakes = self._by_ending.get(tuple(ending.split("/")[-2:]), [])[:NAMESAKES_MAX]
             ranked = sorted(
                 (-os.path.commonpath((path, self._report)).count("/"), path.count("/"), path)
@@ -70,7 +70,8 @@ class FileDurations:
                 if path.endswith(f"/{ending}")
             )
             if ranked:
-                return "" if len(ranked) > 1 and ranked[0][:2] == ranked[1][:2] else ranked[0][2]
+                is_ambiguous = len(ranked) > 1 and ranked[0][:2] == ranked[1][:2]
+                return self._found.setdefault(ending, "" if is_ambiguous else ranked[0][2])
         return ""
 
 

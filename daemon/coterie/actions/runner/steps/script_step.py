@@ -63,7 +63,7 @@ async def run_script(step: StepContext) -> None:
     cwd = resolve_working_directory(step, directory)
     is_split = SKIP_VARIABLE.search(definition.run or "") is not None
     env |= await build_skip_variables(step) if is_split else {}
-    with step.job.reports.watch_tests() if is_split else nullcontext():
+    with step.job.reports.watch_tests() if is_split and not step.scope.path else nullcontext():
         await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error)
 
 
