@@ -81,8 +81,9 @@ async def fetch_records(
 
 
 def _build_job_view(job: JobSteps) -> JobStepsView:
-    tests = job.tests
-    view = tests and JobTestsView(tests.passed, tests.failed, tests.skipped, tests.failures, tests.problem, tests.suite)
+    view = None
+    if tests := job.tests:
+        view = JobTestsView(tests.passed, tests.failed, tests.skipped, tests.failures, tests.problem, tests.suite)
     return JobStepsView(job.id, tuple(map(_build_step_view, job.steps)), "", view)
 
 

@@ -12,6 +12,7 @@ from coterie.actions.runner.reports.durations import FileDurations
 from coterie_protocols.scheduling.tasks.step_records import TEST_MS_MAX, JobTests, decode_steps_untrusted
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.planning.splits import assign_suites, find_suites
+from support.container_engine import IMAGE, require_container_engine
 from support.reuse_harness import Inputs, Machine
 from support.runner_harness import RunnerHarness
 
@@ -90,6 +91,17 @@ async def test_only_the_step_that_asks_provides_durations(tmp_path: Path) -> Non
     workflow["jobs"]["t"]["steps"].append({"run": f"{report.format('b')}; sleep 0.05; touch b.xml"})
     tests = await run_shard(RunnerHarness(tmp_path), json.dumps(workflow), 1, {"sub/a.py": "", "sub/b.py": ""}, {})
     assert (tests.passed, tests.durations) == (2, {"sub/a.py": 2000})
+
+
+async def test_a_job_container_sees_the_file_and_its_own_paths(tmp_path: Path) -> None:
+    require_container_engine()
+    script = """
+        grep -xF -e "--ignore=$PWD/b.py" "$COTERIE_PYTEST_SKIP"
+        echo '<testsuite><testcase classname="a" name="t" time="2"/></testsuite>' > junit.xml
+    """
+    workflow, files = make_workflow({"run": script}, container=IMAGE), {"sub/a.py": "", "sub/b.py": ""}
+    tests = await run_shard(RunnerHarness(tmp_path), workflow, 1, files, {"sub/a.py": 2, "sub/b.py": 1})
+    assert tests.durations == {"sub/a.py": 2000}
 
 
 async def test_a_result_is_reused_only_for_the_same_division(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ async def build_skip_variables(step: StepContext) -> dict[str, str]:
     """Return the variables that a script asks for. One that is left unset skips nothing."""
     job, variables = step.job, dict[str, str]()
     shard, workspace = None if step.scope.path else job.config.shard, job.config.workspace
-    for name, runner in dict(match.group(0, 1) for match in SKIP_VARIABLE.finditer(step.use.step.run or "")).items():
+    for name, runner in {match[0]: match[1] for match in SKIP_VARIABLE.finditer(step.use.step.run or "")}.items():
         own, skipped = (
             [path for path in paths if path.endswith(".py") == (runner == "PYTEST")]
             for paths in ((shard.own, shard.skipped) if shard else ((), ()))
@@ -41,7 +41,9 @@ async def build_skip_variables(step: StepContext) -> dict[str, str]:
         elif not await trio.to_thread.run_sync(_has_any_file, workspace, own, abandon_on_cancel=True):
             step.write("No test file is skipped: none of this shard's own files exists.")
         else:
-            root = workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve()
+            root = str(workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve())
+            if (container := job.resources.containers.job) is not None:
+                root = container.paths.to_container(str(workspace.source))
             variables[name], count = _format_value(step, runner, [f"{root}/{path}" for path in skipped])
             step.write(f"Test files with recorded durations: {len(own)} for this shard, {count} skipped.")
     return variables
