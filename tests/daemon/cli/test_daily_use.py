@@ -143,6 +143,7 @@ def test_watch_waits_while_a_run_can_still_follow(clone: Clone, capsys: pytest.C
     assert watch_with(clone, [make_change(awaits_pull_request=True)]) == ["late"]
     assert capsys.readouterr().err.count("api.yml") == 1
     assert watch_with(clone, [make_change(ref="main")]) == ["late"]
+    assert watch_with(clone, [make_change(ref="", pull_request=1)]) == ["late"]
     assert watch_with(clone, [make_change()], wait_s=600) == ["late"]
     assert watch_with(clone, [], "no machine is online", wait_s=600) == ["late"]
     clone.query("tag", "v1")

@@ -83,7 +83,7 @@ class HeadRuns:
 
     def _expects_run(self, known: Collection[str]) -> bool:
         """Return whether HEAD seems to have been pushed to a repository whose pushes start runs."""
-        is_known = not _collect_names(self._repositories).isdisjoint((*known, *self._clone_names))
+        is_known = not _collect_names(self._repositories).isdisjoint((*known, *self._named, *self._clone_names))
         return is_known and self._clone.may_be_pushed()
 
     def _wait(self, earlier: Sequence[RunRowDocument], wait_s: float, *, is_patient: bool) -> list[RunRowDocument]:
@@ -100,16 +100,12 @@ class HeadRuns:
             sleep(POLL_INTERVAL_S)
         if pushed := self._select(rows) or select_pushed_runs(rows):  # HEAD may have been pushed under another name
             return pushed
-        if any(item["changes"] or item["problem"] for item in reasons):
-            raise NotFound(
-                f"no run has started for commit {commit}", "to wait for one anyway: coterie watch --wait 120"
-            )
-        raise NotFound(
-            f"no run has started for commit {commit}",
-            "check that it is pushed and matches a workflow's `on`; for polling problems: coterie repository list"
-            if self._clone.may_be_pushed()
-            else "it is not on a remote branch; push it first: git push",
-        )
+        hint = "check that it is pushed and matches a workflow's `on`; for polling problems: coterie repository list"
+        if any(item["changes"] for item in reasons):
+            hint = "to wait for a pull request that was just opened: coterie watch --wait 120"
+        elif not self._clone.may_be_pushed():
+            hint = "it is not on a remote branch; push it first: git push"
+        raise NotFound(f"no run has started for commit {commit}", hint)
 
     def _is_answered(
         self, reasons: Sequence[RepositoryReasonsDocument], rows: Sequence[RunRowDocument], is_patient: bool
@@ -125,7 +121,9 @@ class HeadRuns:
         defaults = {item.get("default_branch") for item in self._repositories if item["repository"] in self._own}
         if is_patient and not has_pull_request and not self._branches <= defaults:
             return False
-        return self._tags <= refs and (has_pull_request or not self._branches or not self._branches.isdisjoint(refs))
+        # No poller sees a fork's branch. Otherwise, the commit of a pull request may just have been pushed to its base.
+        is_fork = has_pull_request and not (self._named and self._clone.may_be_pushed())
+        return self._tags <= refs and (is_fork or not self._branches or not self._branches.isdisjoint(refs))
 
     def _fetch_reasons(self) -> list[RepositoryReasonsDocument]:
         return [
