@@ -32,6 +32,7 @@ BENCHES: Final = {
     "status": "coterie status, wall-clock time",
     "idle": "an idle daemon",
     "traffic": "the network traffic of idle members",
+    "crowd": "the traffic and CPU time of each member of a large simulated coterie",
     "polling": "the network traffic of polling an unchanged repository",
     "organization": "polling 100 idle repositories on Gitea, compared with polling each",
     "append": "durable appends",

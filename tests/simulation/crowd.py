@@ -1,4 +1,4 @@
-"""A lightweight simulation of up to a thousand replicas, without I/O shells, faults or invariant checks.
+"""A lightweight simulation of many replicas, without I/O shells, faults or invariant checks.
 
 Every peer starts with all join events and addresses, and is connected to the peers that the real network would choose.
 A frame takes 0.1 s, as does each of the two gossip hops to a non-neighbor.
@@ -13,7 +13,7 @@ from coterie.node.network.connections.targets import select_ring_peers
 from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.clock.event import Event, shorten_frontier
 from coterie_protocols.clock.ops import Submit
-from coterie_protocols.effects import Aliases, Broadcast, Effect, Save, Send, SendEvents, UseAliases
+from coterie_protocols.effects import Aliases, Broadcast, Effect, Save, Send, SendEvents, StartTask, UseAliases
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.merkle_clock import MerkleClock
 from coterie_protocols.replica.replica import Replica
@@ -28,6 +28,8 @@ from coterie_protocols.stimuli import (
     RemovalRequested,
     RunSubmitted,
     Stimulus,
+    TaskEnded,
+    TaskResult,
 )
 from coterie_protocols.sync.message_encoding import encode_events, encode_message
 from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES, SyncDone
@@ -37,6 +39,7 @@ from simulation.memory_store import MemoryStore
 from simulation.swarm import Member, create_coterie
 
 STEP_S: Final = 0.1
+TASK_S: Final = 1.0
 STARTS_S: Final = 1.0
 """The window in which all peers start, as after a power failure."""
 
@@ -56,6 +59,8 @@ class ReplicaCluster:
         dialed_max = int(scale * NetworkSettings(coterie=founding.genesis.cid).members_dialed_max)
         self.now = 0.0
         self.received_counts = Counter[PeerId]()
+        self.received_bytes = 0
+        self.started: list[str] = []
         self.peers: dict[PeerId, Replica] = {}
         self.neighbours: dict[PeerId, set[PeerId]] = {peer: set() for peer in peer_ids}
         self._stores: dict[PeerId, MemoryStore] = {}
@@ -90,6 +95,7 @@ class ReplicaCluster:
             self.now, _, peer, stimulus = heappop(self._coming)
             if not isinstance(stimulus, DeadlineReached):
                 self.received_counts[peer] += 1
+                self.received_bytes += len(getattr(stimulus, "data", b""))
             elif self._due.get(peer, self.now) != self.now:
                 continue  # the deadline was superseded
             self._let(peer, stimulus)
@@ -130,6 +136,10 @@ class ReplicaCluster:
                         steps = 1 if other in self.neighbours[peer] else 2
                         for _ in set(self.aliases[peer].published).intersection(self.aliases[other].subscribed):
                             self._at(self.now + steps * STEP_S, other, GossipReceived(peer, effect.data))
+                case StartTask():
+                    self.started.append(effect.task)
+                    ended = TaskEnded(effect.run, effect.task, effect.claim, TaskResult("success"))
+                    self._at(self.now + TASK_S, peer, ended)
                 case SendEvents():
                     self._answer(peer, effect)
                 case _:

@@ -1,8 +1,11 @@
 """Tests that idle traffic per peer does not grow with the cluster size, and that events spread quickly."""
 
+from itertools import count
+
 import pytest
 
 from coterie_protocols.presence import presence
+from coterie_protocols.replica.offer_acks import OfferAcks
 from protocols.builders import spec, submit
 from simulation.caches import cache_decoding
 from simulation.crowd import ReplicaCluster
@@ -61,3 +64,17 @@ def check_removal_rotates_the_group_alias(crowd: ReplicaCluster) -> None:
     (aliases,) = {crowd.aliases[peer].published for peer in others}
     assert set(aliases).isdisjoint(by_id)
     assert crowd.peers[others[0]].clock.count == events + 1, "key rotation adds no event to the clock"
+
+
+def test_partial_mesh_that_starts_together_exchanges_offers_without_a_storm(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Most members are not connected, so their acknowledgements travel in announcements, which everyone receives."""
+    monkeypatch.setattr(presence, "BASE_INTERVAL_MEMBERS_MAX", 12)
+    checks, keep_waiting = count(), OfferAcks._keep_waiting
+    monkeypatch.setattr(OfferAcks, "_keep_waiting", lambda *arguments: (next(checks), keep_waiting(*arguments))[1])
+    monkeypatch.setattr(presence.Presence, "declare_offline", lambda *_: pytest.fail("every member is healthy"))
+    with cache_decoding():
+        crowd = ReplicaCluster(48, scale=0.12)
+        crowd.pass_time(6.0)
+    assert all(peer.scheduler.candidates.is_offer_known for peer in crowd.peers.values())
+    assert crowd.received_counts.total() < 14 * len(crowd.peers) ** 2
+    assert next(checks) < 3 * crowd.received_counts.total(), "the work for a message does not grow with the members"

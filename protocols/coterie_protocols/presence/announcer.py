@@ -157,8 +157,10 @@ class Announcer:
         While this peer holds claims, it announces more often, because each announcement renews the claims that it
         lists.
         """
-        if self._is_requested or self._router.has_envelopes() or self.get_worker_tags() != self._announced_workers:
+        if self._is_requested or self.get_worker_tags() != self._announced_workers:
             return self._announced_at + self._interval_s
+        if self._router.has_envelopes():
+            return self._announced_at + self._interval_s * self._interval_factor
         batch_count = math.ceil(claims / ANNOUNCED_CLAIMS_MAX)
         interval_s = self._presence_interval_s * self._interval_factor * self._jitter
         greeting_at = max(self._greeting_at, self._announced_at + GREETING_INTERVAL_S * self._interval_factor)

@@ -16,12 +16,15 @@ from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.router import DIRECT_ONLY_S, QUERY_INTERVAL_S, Router
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.claim_acks import ACK_WAIT_S_MAX
-from coterie_protocols.sync.messages import FINALITY_VERSION, OfferAck, OfferQuery
+from coterie_protocols.sync.messages import ANNOUNCED_ENVELOPES_MAX, FINALITY_VERSION, OfferAck, OfferQuery
 
 FIRST_CONTACT_S_MAX: Final = 3.0
 """A member from which nothing has arrived this long after the first query is declared offline."""
 ANSWER_S_MAX: Final = 10.0
 """A member that is online but has not answered for this long is declared offline."""
+SCANNED_MEMBERS_MAX: Final = 16
+SCAN_INTERVAL_S: Final = 0.1
+"""How often a larger number of awaited members is examined. Doing so for each answer would take quadratic time."""
 
 
 @dataclass(slots=True)
@@ -54,6 +57,7 @@ class OfferAcks:
     """The members that were declared offline instead of acknowledging the offer."""
     _offline: set[PeerId] = field(default_factory=set[PeerId])
     """Those of them that are asked again when they come online."""
+    _scan_at: float = float("-inf")
 
     def update(self, now: float) -> list[Send]:
         """Decide whether this peer may claim jobs, and return the queries that are due."""
@@ -65,6 +69,9 @@ class OfferAcks:
         if not (self._is_asking or self._awaited or self._offline):
             self.candidates.is_offer_known = True
             return []
+        if len(self._awaited) > SCANNED_MEMBERS_MAX and now < self._scan_at:
+            return []
+        self._scan_at = now + SCAN_INTERVAL_S
         members, presence = self.candidates.state.members, self.router.presence
         unasked = set(filter(presence.is_alive, self._offline))
         if self._is_asking:
@@ -110,8 +117,11 @@ class OfferAcks:
         is_connected = self.router.presence.is_connected(peer)
         if now < wait.query_at and is_connected == wait.was_connected:
             return []
-        wait.query_at, wait.was_connected = now + QUERY_INTERVAL_S, is_connected
-        return self.router.send(peer, self._query, gossip=now >= wait.asked_at + DIRECT_ONLY_S)
+        gossip = now >= wait.asked_at + DIRECT_ONLY_S
+        # Every member processes each announcement, so the queries must not be repeated faster than they are answered.
+        announcements = len(self._awaited) / ANNOUNCED_ENVELOPES_MAX if gossip and not is_connected else 0
+        wait.query_at, wait.was_connected = now + QUERY_INTERVAL_S * max(1, announcements), is_connected
+        return self.router.send(peer, self._query, gossip=gossip)
 
     def record_ack(self, peer: PeerId, ack: OfferAck) -> bool:
         """Record an acknowledgement. Return whether it shows that events of the member are missing."""
@@ -134,4 +144,6 @@ class OfferAcks:
 
     def deadline(self) -> float:
         """Return the time of the next query, or infinity if no member is awaited."""
+        if len(self._awaited) > SCANNED_MEMBERS_MAX:
+            return self._scan_at
         return min((wait.query_at for wait in self._awaited.values()), default=float("inf"))
