@@ -294,6 +294,13 @@ class TaskEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class JobBegun:
+    """The `if` of a claimed job holds, so the job will not be skipped."""
+
+    claim: Cid
+
+
+@dataclass(frozen=True, slots=True)
 class ConditionEvaluated:
     """The response to `EvaluateCondition`. `skip` is the task's result if its `if` is false."""
 
@@ -386,6 +393,7 @@ Stimulus = (
     | MachineMeasured
     | TransferEstimated
     | TaskEnded
+    | JobBegun
     | ConditionEvaluated
     | WorkerWaiting
     | WorkerLeft

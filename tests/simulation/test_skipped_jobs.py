@@ -5,7 +5,9 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+import trio
 
+from coterie.cluster.view_builders import build_run_view
 from coterie_protocols.clock.decisions import Decision, Grant
 from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.effects import StartTask
@@ -203,3 +205,31 @@ def test_random_conditions_keep_all_guarantees(seed: int) -> None:
         await settle(swarm)
 
     swarm.run(scene)
+
+
+@pytest.mark.parametrize("holds", [True, False])
+def test_no_member_shows_a_job_as_running_before_its_condition_holds(
+    monkeypatch: pytest.MonkeyPatch, holds: bool
+) -> None:
+    run_task, seen = FakeRunner.run, dict[str, list[str]]()
+
+    async def evaluate_slowly(runner: FakeRunner, *arguments: object) -> TaskResult:
+        await trio.sleep(5.0)
+        return await run_task(runner, *arguments) if holds else TaskResult("skipped")
+
+    async def scenario(swarm: Swarm) -> None:
+        id = await submit(swarm, "founder", replace(REPORT, needs=()))
+        for tick in range(1, 40):
+            await swarm.until(START_S + 1 + tick / 4)
+            for name in NAMES:
+                replica, run = look(swarm, name, id)
+                [job] = build_run_view(replica, run, swarm.machines[name].peer.steps).jobs
+                seen.setdefault(name, []).append(job.status)
+
+    monkeypatch.setattr(FakeRunner, "run", evaluate_slowly)
+    simulate(scenario, lambda *_: True)
+    for statuses in seen.values():
+        assert list(dict.fromkeys(statuses)) == (["queued", "running", "success"] if holds else ["queued", "skipped"])
+        assert statuses.count("running") >= (10 if holds else 0), (
+            "the start is announced without waiting for a heartbeat"
+        )

@@ -193,9 +193,8 @@ def _build_job_view(
     claim, done = view.state.claim, view.done
     concurrency_reason = _describe_concurrency_wait(view, replica, run)
     quorum_reason = replica.finality.get_wait_reason(run, view.spec.id)
-    # A placeholder runs no steps. Of another job, only its machine knows whether its `if` has been evaluated.
-    may_be_skipped = view.spec.deferred or bool(
-        view.spec.conditional and claim and claim.author == replica.me and claim.cid not in steps
+    may_be_skipped = view.spec.deferred or bool(  # a placeholder runs no steps
+        view.spec.conditional and claim and claim.cid not in steps and not replica.capacity.has_begun(claim)
     )
     is_held = view.status is None and view.state.phase == "claimed" and not quorum_reason
     running = is_held and not may_be_skipped

@@ -75,6 +75,7 @@ class Announcer:
         self._number = 0
         self._inline_events: list[bytes] = []
         self._inline_plan = b""
+        self.has_begun: Callable[[Cid], bool] = lambda _: False
         self._is_requested = True
         self._greeting_at = float("inf")
         self._announced_at = float("-inf")
@@ -236,6 +237,7 @@ class Announcer:
             draining=self.draining,
             machine=machine,
             time_ms=wall_ms,
+            begun=tuple(index for index, claim in enumerate(claims[:ANNOUNCED_CLAIMS_MAX]) if self.has_begun(claim)),
         )
         if self._status is None or not has_same_status(announcement, self._status):
             self._status = announcement

@@ -119,6 +119,8 @@ class Contacts:
         if self.presence.record_announcement(peer, message, reaction.now.monotonic):
             self._record_time(peer, message, reaction)
             self.scheduler.renew_leases(message.claims, peer, reaction.now.monotonic)
+            begun = self.scheduler.leases.mark_begun(message.list_begun_claims(), peer)
+            reaction.effects += [ViewChanged(run) for run, _ in begun]
             self.renewals.record(peer, message, reaction.now.monotonic)
             if previous is None or previous.addresses != message.addresses:
                 reaction.effects.append(RememberAddresses(peer, message.addresses))

@@ -98,6 +98,7 @@ from coterie_protocols.stimuli import (
     GossipReceived,
     HandshakeCompleted,
     Instant,
+    JobBegun,
     MachineMeasured,
     NoteWritten,
     OfferChanged,
@@ -179,6 +180,7 @@ class Replica:
         )
         self.announcer.get_reached_quotas = self.scheduler.claimer.get_local_reached_limits
         self.announcer.get_worker_tags = self.scheduler.claimer.get_announced_workers
+        self.announcer.has_begun = lambda claim: self.scheduler.held[claim].has_begun
         self.announcer.get_machine = lambda: self.scheduler.candidates.machine
         self.announcer.get_connected_hash = self._hash_connected_members
         self.announcer.get_interval_factor = lambda: self.presence.compute_interval_factor(self.state.members)
@@ -408,6 +410,10 @@ class Replica:
             case ConditionEvaluated():
                 self.scheduler.conditions.record(stimulus, now.monotonic)
                 reaction.touched.add((stimulus.task.run, stimulus.task.task))
+            case JobBegun():
+                if held := self.scheduler.held.get(stimulus.claim):
+                    held.has_begun = True
+                    self.announcer.request_announcement()
             case MachineMeasured():
                 self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():

@@ -198,6 +198,7 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         **({"envelopes": list(map(_envelope_to_value, message.envelopes))} if message.envelopes else {}),
         **({"plan": base64.b64encode(message.plan).decode()} if message.plan else {}),
         **({"time": message.time_ms} if message.time_ms else {}),
+        **({"begun": list(message.begun)} if message.begun else {}),
     }
 
 
@@ -233,7 +234,12 @@ def _parse_announcement(fields: Fields) -> Announcement:
         envelopes=tuple(filter(None, fields.items("envelopes", ANNOUNCED_ENVELOPES_MAX, _parse_envelope))),
         plan=_parse_plan(fields) if fields.has("plan") else b"",
         time_ms=fields.integer("time", 0, MS_MAX) if fields.has("time") else 0,
+        begun=fields.items("begun", ANNOUNCED_CLAIMS_MAX, _parse_claim_position),
     )
+
+
+def _parse_claim_position(value: object) -> int:
+    return Fields({"position": value}, "begun").integer("position", 0, ANNOUNCED_CLAIMS_MAX - 1)
 
 
 def _parse_tags(value: object) -> tuple[str, ...]:

@@ -74,6 +74,8 @@ PATTERNS_VERSION: Final = 7
 """The first version that applies the shared values of a pattern of repositories."""
 LIMITED_HISTORY_VERSION: Final = 7
 """The first version whose checkout fetches the rest of a history that was packed to a depth above 1."""
+BEGUN_JOBS_VERSION: Final = 7
+"""The first version that announces which jobs with an `if` are running."""
 VERSION: Final = 7
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
@@ -180,6 +182,11 @@ class Announcement:
     """The compressed plan of a run that the sender has just submitted, if it is small."""
     time_ms: int = 0
     """The sender's system time in Unix milliseconds, or 0 if its release does not report it."""
+    begun: tuple[int, ...] = ()
+    """The positions in `claims` of the jobs whose `if` has been found to hold."""
+
+    def list_begun_claims(self) -> list[Cid]:
+        return [claim for index, claim in enumerate(self.claims) if index in self.begun]
 
 
 @dataclass(frozen=True, slots=True)

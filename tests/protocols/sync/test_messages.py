@@ -74,6 +74,7 @@ ANNOUNCEMENT = Announcement(
 )
 MESSAGES: dict[str, Message] = {
     "announcement": ANNOUNCEMENT,
+    "announcement of a begun job": replace(ANNOUNCEMENT, begun=(0,)),
     "bare announcement": Announcement(0, 0, "", (), 0, True, (), (), (), bytes(32), ()),
     "announcement with a policy": replace(ANNOUNCEMENT, policy=Policy(refs=("refs/heads/main",), pinned=True)),
     "announcement with limits": replace(ANNOUNCEMENT, reached_quotas=(MemberUsage(key(2).peer_id, "disk", 9, 8),)),

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 import structlog
@@ -29,7 +30,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import RUN_CANCELLED
-from coterie_protocols.stimuli import ConditionEvaluated, TaskEnded, TaskResult
+from coterie_protocols.stimuli import ConditionEvaluated, JobBegun, TaskEnded, TaskResult
 
 RETURN_S_MAX: Final = 30.0
 """How long to wait for disconnected members, one of which may have an artifact that a job needs."""
@@ -53,7 +54,7 @@ class RunningTasks:
     wall_ms: Callable[[], int]
     metrics: Metrics
     changes: ChangeNotifier[RunId | None]
-    deliver: Callable[[TaskEnded | ConditionEvaluated], Awaitable[None]]
+    deliver: Callable[[TaskEnded | JobBegun | ConditionEvaluated], Awaitable[None]]
     get_name: Callable[[PeerId], str]
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
@@ -66,6 +67,8 @@ class RunningTasks:
     _cleaning_up: set[Cid] = field(default_factory=set[Cid])
     _preparing: set[Cid] = field(default_factory=set[Cid])
     """The admitted jobs that have not reached their first step."""
+    _announce_begun: dict[Cid, Callable[[], None]] = field(default_factory=dict[Cid, Callable[[], None]])
+    """What to call when the `if` of a job has been found to hold."""
     _refusals: dict[Cid, TaskResult] = field(default_factory=dict[Cid, TaskResult])
 
     def __len__(self) -> int:
@@ -75,6 +78,9 @@ class RunningTasks:
         """Start a task in `nursery`."""
         scope = self._scopes[task.claim] = trio.CancelScope()
         self._tasks[task.claim] = task
+        run = self.replica.runs.get(task.run)
+        if run is not None and task.task in run.specs and run.specs[task.task].conditional:
+            self._announce_begun[task.claim] = partial(nursery.start_soon, self.deliver, JobBegun(task.claim))
         nursery.start_soon(self._run, task, runner, blob_fetcher, scope)
         self.metrics.record_task_start()
         self.metrics.jobs.record_start(task, self.replica.runs, self.wall_ms())
@@ -154,6 +160,7 @@ class RunningTasks:
         self.metrics.jobs.record_end(task, status, max(0, self.wall_ms() - started_ms) / 1000)
         del self._scopes[task.claim], self._tasks[task.claim]
         self._cleaning_up.discard(task.claim)
+        self._announce_begun.pop(task.claim, None)
         unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
 
@@ -243,6 +250,8 @@ class RunningTasks:
             return await self.workers.run(task)
 
         def report(step: str | None) -> None:
+            if announce := self._announce_begun.pop(task.claim, None):
+                announce()
             if self.steps.setdefault(task.claim, None) is None and step is not None:
                 self.forward_cancellations(task.run, runner)  # the run may have been cancelled during the preparation
                 self._preparing.discard(task.claim)

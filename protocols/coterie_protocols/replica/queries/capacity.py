@@ -14,7 +14,7 @@ from coterie_protocols.scheduling.claims.workers import Tags
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
-from coterie_protocols.sync.messages import MemberUsage
+from coterie_protocols.sync.messages import BEGUN_JOBS_VERSION, MemberUsage
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +81,17 @@ class CapacityQueries:
             for claim in run.get_claims(op.task)
             if claim.cid == cid and not any(run.get_claim_outcome(claim, state.authority))
         ]
+
+    def has_begun(self, claim: ClaimRecord) -> bool:
+        """Return whether another member's job with an `if` counts as running. Older releases do not announce that."""
+        announcement = self._scheduler.presence.get_status(claim.author).announcement
+        if announcement and (
+            announcement.version < BEGUN_JOBS_VERSION or claim.cid in announcement.list_begun_claims()
+        ):
+            return True
+        # The lease remembers it for the time between the holder's last announcement of the claim and its result.
+        lease = self._scheduler.leases.get((claim.op.run, claim.op.task))
+        return lease is not None and lease.claim.cid == claim.cid and lease.has_begun
 
     def find_stopping_tasks(self) -> dict[TaskKey, ClaimRecord]:
         """Return the tasks that count as ended, but that their machines are still stopping."""

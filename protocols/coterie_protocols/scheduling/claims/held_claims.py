@@ -75,6 +75,8 @@ class HeldClaim:
     """Whether the task runs only under a lease from a quorum, which requires a grant (see `lease_renewal`)."""
     inputs: StartInputs = UNCHECKED
     is_killed: bool = False
+    has_begun: bool = False
+    """Whether the job has an `if`, which has been found to hold."""
 
     def build_release(self, *, unstarted: bool = False) -> Release:
         unstarted = self.is_protected and (unstarted or self.start_at is not None)

@@ -20,6 +20,7 @@ class Lease:
     claim: ClaimRecord
     expires_at: float
     expired: bool = False
+    has_begun: bool = False
 
 
 class Leases(Mapping[TaskKey, Lease]):
@@ -71,6 +72,14 @@ class Leases(Mapping[TaskKey, Lease]):
                 lease.expired = False
                 revived.append(key)
         return revived
+
+    def mark_begun(self, claims: Iterable[Cid], holder: PeerId) -> list[TaskKey]:
+        """Record that the `if` of a holder's jobs holds. Return the tasks for which that is news."""
+        keys = (self._by_claim[cid] for cid in claims if cid in self._by_claim)
+        new = [key for key in keys if self._leases[key].claim.author == holder and not self._leases[key].has_begun]
+        for key in new:
+            self._leases[key].has_begun = True
+        return new
 
     def expire(self, now: float) -> list[tuple[TaskKey, ClaimRecord]]:
         """Mark and return the claims whose leases have expired since the last call."""
