@@ -1,14 +1,12 @@
 """Benchmark of splitting NetworkX's tests by their recorded durations, beside pytest-split's division by count.
 
-Two real daemons, each pinned to one core, poll a fake GitHub. The first push has one shard, so it uses one machine, and
-records the durations. The simulator then runs those durations on eight machines. `--quick` runs one package's tests.
+Two real daemons, each pinned to one core, poll a fake GitHub. The first timed push has one shard, so it uses one
+machine, and records the durations. The simulator then runs those durations on eight machines. `--quick` runs one
+package's tests.
 """
 
-import hashlib
-import io
 import json
 import os
-import ssl
 import subprocess
 import sys
 import tarfile
@@ -24,7 +22,6 @@ from typing import Final
 from unittest.mock import patch
 from xml.etree import ElementTree
 
-import httpx
 import trio
 
 if __name__ == "__main__":
@@ -45,8 +42,7 @@ from simulation.workloads import independent_submit
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 
-PROJECT: Final = "networkx-3.4.2"
-URL: Final = f"https://files.pythonhosted.org/packages/fd/1d/06475e1cd5264c0b870ea2cc6fdb3e37177c1e565c43f56ff17a10e3937f/{PROJECT}.tar.gz"
+PROJECT: Final = "networkx==3.4.2"
 SHA256: Final = "307c3669428c5362aab27c8a1260aa8f47c4e91d3891f48be0141738d8d053e1"
 BASELINE: Final = "pytest-split==0.10.0"
 BY_DURATION: Final = '${COTERIE_PYTEST_SKIP:+"@$COTERIE_PYTEST_SKIP"}'
@@ -59,11 +55,14 @@ SPEEDUP_MIN: Final = 1.7
 TIMES_BEST_MAX: Final = 1.15
 
 
-def download_project() -> dict[str, bytes]:
-    data = httpx.get(URL, verify=ssl.create_default_context(), follow_redirects=True, timeout=120).content
-    if hashlib.sha256(data).hexdigest() != SHA256:
-        raise RuntimeError(f"{URL} has the wrong hash")
-    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+def run_pip(*arguments: str) -> None:
+    subprocess.run([sys.executable, "-m", "pip", *arguments, "--quiet", "--no-deps"], check=True, stdout=sys.stderr)
+
+
+def download_project(folder: Path) -> dict[str, bytes]:
+    (folder / "project.txt").write_text(f"{PROJECT} --hash=sha256:{SHA256}")
+    run_pip("download", "--no-binary=networkx", f"--requirement={folder}/project.txt", f"--dest={folder}")
+    with tarfile.open(next(folder.glob("*.tar.gz"))) as archive:
         return {item.name.partition("/")[2]: archive.extractfile(item).read() for item in archive if item.isfile()}
 
 
@@ -171,21 +170,13 @@ def measure_simulated(tests: Sequence[tuple[str, float]]) -> Iterator[Figure]:
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Time three pushes, check that the shards ran every test, and then simulate."""
-    files, package = download_project(), "networkx/readwrite" if effort is Effort.QUICK else "networkx"
+    package = "networkx/readwrite" if effort is Effort.QUICK else "networkx"
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name:
         folder = Path(name)
-        install = [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--no-deps",
-            f"--target={folder}/plugins",
-            BASELINE,
-        ]
-        subprocess.run(install, check=True, stdout=sys.stderr)
+        files = download_project(folder)
+        run_pip("install", f"--target={folder}/plugins", BASELINE)
         with serve_project(folder, files, package) as time_push:
+            time_push(2, "--version && touch junit.xml")  # both machines get the files, and run no test
             alone_s = time_push(1, BY_DURATION)
             tests = read_tests(files, folder / "1.xml")
             yield Figure(what=f"{PROJECT} on one member", value=alone_s, unit="s", note=f"{len(tests):,} tests")
