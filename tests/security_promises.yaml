@@ -1125,6 +1125,7 @@
         - test_lists_counts_and_filters_cover_only_readable_runs
         - test_a_short_id_is_resolved_among_the_readable_runs
         - test_reasons_cover_only_readable_repositories
+        - test_a_reader_sees_neither_the_row_nor_the_reasons_of_another_repository
         - test_a_repository_does_not_inherit_the_runs_of_its_namesake
     - promise: >-
         The change feed names only visible runs. Open streams end when the permission, the session or the link does.

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
+from unittest.mock import patch
 
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
@@ -63,6 +64,7 @@ HOME_SCRIPT: Final = """
         window.times = {};
         new MutationObserver(() => {
             const record = (name) => requestAnimationFrame(() => setTimeout(() => (times[name] ??= performance.now())));
+            if (document.querySelector(".repositories td")) record("screen");
             if (document.querySelectorAll(".repositories tbody tr").length === count) record("rows");
             if (document.querySelector(".repositories .duration")) record("details");
         }).observe(document, { subtree: true, childList: true });
@@ -70,8 +72,8 @@ HOME_SCRIPT: Final = """
     const samples = [];
     for (let round = 0; round < 6; round++) {
         await page.goto(new URL("/", page.url()).href);
-        await page.waitForFunction(() => times.details);
-        samples.push(await page.evaluate(() => [times.rows, times.details]));
+        await page.waitForFunction(() => times.rows && times.details);
+        samples.push(await page.evaluate(() => [times.screen, times.rows, times.details]));
         await page.waitForTimeout(2000);
     }
     return samples;
@@ -119,7 +121,7 @@ def serve_organization(write: Callable[[Organization], object], runs: int) -> Ge
         stop_daemons(state.peers)
         [peer] = state.peers
         directory = Path(peer.dir)
-        with closing(SqliteStore(directory / "coterie.db")) as store:
+        with closing(SqliteStore(directory / "coterie.db")) as store, patch("os.fsync"):  # two blobs for each run
             events = [decode_event_untrusted(data, verify=False) for data in store.replay()]
             key, known = load_or_create_identity(directory / IDENTITY_FILE), len(events)
             write(Organization(key, events, FileBlobs(directory / "blobs", 10**6), (runs + 10) * 60_000))
@@ -132,17 +134,18 @@ def serve_organization(write: Callable[[Organization], object], runs: int) -> Ge
 
 
 def measure_home(effort: Effort) -> Iterator[Figure]:
-    """Measure the time until the home page has all its rows, and until those on the screen have their details."""
+    """Measure the time until the home page shows its first screen, all its rows, and the first details."""
     repositories, runs = ORGANIZATION[effort]
     with serve_organization(lambda organization: organization.fill(repositories, runs), runs) as client:
         url = client.post("/v1/dashboard")["url"]
         first, *later = get_browser().visit(url, HOME_SCRIPT, repositories, path="/health")
         response = percentile([_timed_ms(lambda: client.get("/v1/home")) for _ in range(10)], 50)
-    rows, details = (percentile(times, 50) for times in zip(*later, strict=True))
-    yield Figure(what=f"home page, {repositories} repositories, {runs:,} runs", value=rows, unit="ms", goal=1000)
+    screen, rows, details = (percentile(times, 50) for times in zip(*later, strict=True))
+    yield Figure(what=f"home page, {repositories} repositories, {runs:,} runs", value=screen, unit="ms", goal=1000)
+    yield Figure(what="  with all rows", value=rows, unit="ms")
     yield Figure(what="  with durations and deployments", value=details, unit="ms")
     yield Figure(what="  the daemon's response alone", value=response, unit="ms")
-    yield Figure(what="  after a start", value=first[0], unit="ms", note=f"with details {first[1]:.0f}")
+    yield Figure(what="  after a start", value=first[0], unit="ms", note=f"with details {first[2]:.0f}")
 
 
 def _is_up(client: Client) -> bool:

@@ -383,6 +383,7 @@ Commands, dashboard and test reports:
   coterie.cluster.overview.home:PULL_REQUESTS_INSPECTED_MAX:
     Newest failing pull requests that are searched for those of a signed-in person
   coterie.cluster.overview.home:APPROVALS_INSPECTED_MAX: Newest runs whose approvals the home page offers
+  coterie.features.people.web.routes:APPROVAL_LOOKUPS_MAX: The same for a signed-in person
   coterie.cluster.overview.home:DEPLOYMENTS_INSPECTED_MAX:
     Newest runs of a repository, apart from pull requests, whose deployments the home page shows
   coterie.cluster.overview.breakages:COMMITS_SHOWN: Commits that are listed as the cause of a broken branch

@@ -50,10 +50,11 @@ class Organization:
         author: str = "ada",
         pull_request: int = 0,
         environment: str = "",
+        approver: str = "",
         seconds: int = 60,
         cause: str = CAUSES[0],
     ) -> RunId:
-        """Write a run with one job. Without a `status`, it waits for the founder to approve its `environment`."""
+        """Write a run with one job. Without a `status`, it waits for `approver`, by default the founder."""
         sha = hashlib.sha256(str(len(self.events)).encode()).hexdigest()[:40]
         commit: Json = {"id": sha, "message": title, "author": {"name": author}}
         before, self._heads[repository.id, pull_request] = self._heads.get((repository.id, pull_request), ""), sha
@@ -68,7 +69,7 @@ class Organization:
         job = "deploy" if environment else "test"
         task = replace(spec(job), environment=environment)
         if status is None:
-            gate = Gate((environment,), (self.key.peer_id,))
+            gate = Gate((environment,), (approver or self.key.peer_id,))
             task = replace(spec(f"{job} (...)"), job=job, deferred=True, labels=gate.to_labels())
         provenance = replace(repository.build_provenance(), is_fetched=True, pull_request=pull_request)
         facts = RunFacts(repository.name, ref, workflow=".github/workflows/ci.yml", provenance=provenance)

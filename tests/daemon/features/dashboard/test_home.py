@@ -13,7 +13,9 @@ import trio
 
 from coterie.cluster.overview.home import DETAILS_MAX
 from coterie.cluster.triggers.views import RepositoryView
+from coterie.features.people.web.routes import APPROVAL_LOOKUPS_MAX
 from coterie.features.people.web.sessions import PersonSessions
+from coterie.forge.events.reasons import ReasonRecord, publish_record
 from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
 from protocols.builders import EventBuilder, key
@@ -47,9 +49,9 @@ class Team:
             organization.push(repository, "failure", f"Break {word}", environment="production", seconds=50)
         organization.push(self.docs)
 
-    def ask_for_approval(self) -> str:
-        self.organization.push(self.hidden, None, "Release hidden", environment="production")
-        return self.organization.push(self.shop, None, "Release 2", environment="production")
+    def ask_for_approval(self, approver: str = ADA.to_approver()) -> str:
+        self.organization.push(self.hidden, None, "Release hidden", environment="production", approver=approver)
+        return self.organization.push(self.shop, None, "Release 2", environment="production", approver=approver)
 
     def list_views(self) -> list[RepositoryView]:
         return [
@@ -92,7 +94,7 @@ async def test_the_owner_sees_every_failure_and_the_approvals_of_the_machine(tea
     assert home.repositories[2].results == ("success", "success", "failure")
     assert [row.title for row in home.broken_branches] == ["Break hidden", "Break <b>totals</b>"]
     assert [row.pull_request for row in home.failing_pull_requests] == [2, 1, 2, 1]
-    run = team.ask_for_approval()
+    run = team.ask_for_approval(key(1).peer_id)
     async with team.start() as web:
         first, _ = (await web.overview.list_approvals()).approvals
         home = await web.overview.get_home(team.list_views())
@@ -168,6 +170,33 @@ async def test_the_filter_works_by_keyboard_and_is_kept_in_the_url(team: Team, c
         assert await visit(script) == [2, [], 0, "?filter=SHO", 390, "acme/shop", [], 1]
 
 
+async def test_a_reader_sees_neither_the_row_nor_the_reasons_of_another_repository(
+    team: Team, chromium: Browser
+) -> None:
+    script = """
+        await rows.getByText("production").waitFor();
+        await page.getByText("Your failing pull requests").waitFor();
+        const texts = [await page.locator("main").innerText()];
+        const buttons = await page.locator("main button").count();
+        await rows.getByRole("link", { name: "acme/shop" }).click();
+        await page.getByText("no path of acme/shop matches").waitFor();
+        await page.locator("table.runs").waitFor();
+        texts.push(await page.locator("main").innerText());
+        await page.goto(page.url().replace("shop", "hidden"));
+        await page.getByText("is not visible to you").waitFor();
+        const reasons = await page.evaluate(async () => (await fetch("/v1/reasons")).text());
+        return [texts.join() + reasons, buttons, await page.locator("main li, main td").count()];
+    """
+    team.ask_for_approval()
+    async with team.serve(chromium) as (web, visit):
+        for repository in (team.shop, team.hidden):
+            reasons = (("ci.yml", f"no path of {repository.full_name} matches"),)
+            record = ReasonRecord("refs/heads/main", "a" * 40, "", 0, 1, False, reasons)
+            await publish_record(web.member.peer.node, repository.id, record)
+        text, buttons, items = await visit(script)
+    assert (text.count("no path of acme/shop matches"), "hidden" in text, buttons, items) == (2, False, 0, 0)
+
+
 async def test_a_person_approves_from_the_home_page(team: Team, chromium: Browser) -> None:
     script = """
         await page.locator(".approval", { hasText: "Release 2" }).getByText("adds 2 commits").waitFor();
@@ -190,3 +219,13 @@ async def test_a_person_is_offered_no_approval_that_they_cannot_give(team: Team,
         web.people.list_decidable = AsyncMock(return_value=decidable)
         await web.sign_in()
         assert (await web.browser.get("/v1/home/approvals")).json()["approvals"] == []
+
+
+async def test_the_forge_is_asked_about_few_approvals_and_never_about_those_of_others(team: Team) -> None:
+    runs = [team.ask_for_approval(f"team:{FORGE}/acme/release") for _ in range(APPROVAL_LOOKUPS_MAX + 1)]
+    team.ask_for_approval(replace(ADA, id="8", login="bert").to_approver())
+    async with team.start("write") as web:
+        web.people.list_decidable = AsyncMock(return_value={})
+        await web.sign_in()
+        await web.browser.get("/v1/home/approvals")
+    assert [call.args[1] for call in web.people.list_decidable.call_args_list] == runs[:0:-1]

@@ -18,6 +18,7 @@ const changeListeners = new Set();
 const refreshCallbacks = new Set();
 const cache = new Map();
 const prefetched = new Map(); // requests started before the page that needs them has loaded
+let mainResponse;
 let skewMs = 0;
 let feed = null;
 let retryTimer = 0;
@@ -51,11 +52,10 @@ export async function initSession() {
 /** Fetch the JSON at `path`. Throws ApiError. */
 export const get = (path) => requestJson(path);
 
-/** Start a request for a page's data while its modules are still loading. */
-export function prefetch(path) {
-  const result = get(path);
-  result.catch(() => {}); // the page that uses the response reports the error
-  prefetched.set(path, result);
+/** Request a page's data while its modules are still loading. Live queries wait for the first path, so as not to delay it. */
+export function prefetch(paths) {
+  for (const path of paths) prefetched.set(path, get(path));
+  [mainResponse] = [...prefetched.values()].map((result) => result.catch(() => {})); // the page reports the error
 }
 
 /** POST `body` to `path`, refresh all live queries immediately, and return the response. Throws ApiError. */
@@ -183,6 +183,7 @@ class LiveQuery {
     const pending = prefetched.get(path);
     prefetched.delete(path);
     try {
+      if (!pending) await mainResponse;
       const data = await (pending ?? get(path));
       cacheResponse(path, data);
       clearTimeout(this.refreshTimer);

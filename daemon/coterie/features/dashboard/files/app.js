@@ -7,9 +7,9 @@ import { Command, ErrorMessage, html, render, useEffect, useRef, useState } from
 
 // Pages are loaded lazily and receive their pattern's named groups as props. A page without a name sets its own title.
 const PAGES = [
-  { pattern: /^\/$/, name: "Repositories", load: () => import("./home.js"), prefetchPath: "/v1/home" },
+  { pattern: /^\/$/, name: "Repositories", load: () => import("./home.js"), prefetchPaths: ["/v1/home", "/v1/home/approvals"] },
   { pattern: /^\/repositories\/(?<repository>.+)$/, name: "Repository", parentTab: "/", load: () => import("./repository.js") },
-  { pattern: /^\/now$/, name: "Now", load: () => import("./now.js"), prefetchPath: "/v1/now" },
+  { pattern: /^\/now$/, name: "Now", load: () => import("./now.js"), prefetchPaths: ["/v1/now"] },
   { pattern: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },
   { pattern: /^\/runs\/(?<run>[^/]+)(?:\/jobs\/(?<job>.+))?$/, name: "", parentTab: "/runs", load: loadRun },
   { pattern: /^\/deployments$/, name: "Deployments", parentTab: "/", load: () => import("./deployments.js") },
@@ -133,6 +133,5 @@ function useFocusOnNewPage(main, path) {
 
 installRouter();
 await initSession();
-const { prefetchPath } = matchRoute(getLocation().path).page ?? {};
-if (prefetchPath) prefetch(prefetchPath);
+prefetch(matchRoute(getLocation().path).page?.prefetchPaths ?? []);
 render(html`<${App} />`, document.getElementById("app"));

@@ -61,24 +61,26 @@ function Table({ rows }) {
   const groups = Map.groupBy(rows, (_, index) => Math.floor(index / DETAILS_MAX));
   return html`<table class="repositories" aria-labelledby="repositories">
     <${TableHead} names=${COLUMNS} />
-    ${[...groups].map(([number, group]) => html`<${Group} key=${number} rows=${group} details=${details} />`)}
+    ${[...groups].map(([number, group]) => html`<${Group} key=${number} rows=${group} isFirst=${number === 0} details=${details} />`)}
   </table>`;
 }
 
 /** Rows whose details are requested together. These are expensive, so only a group on the screen asks for them. */
-function Group({ rows, details }) {
+function Group({ rows, details, isFirst }) {
   const body = useRef(null);
   const [isOnScreen, setIsOnScreen] = useState(false);
+  const [isDrawn, setIsDrawn] = useState(isFirst); // the other groups must not delay the first screen
   useEffect(() => {
+    if (!isDrawn) return setIsDrawn(true);
     const observer = new IntersectionObserver((changes) => setIsOnScreen(changes.at(-1).isIntersecting));
     observer.observe(body.current);
     return () => observer.disconnect();
-  }, []);
+  }, [isDrawn]);
   const path = `/v1/home/details?${new URLSearchParams(rows.map(({ repository }) => ["repository", repository]))}`;
   const { data, error } = useLiveQuery(isOnScreen && path, (change) => change.runs.length > 0);
   for (const detail of data?.repositories ?? []) details.set(detail.repository, detail);
   return html`<tbody ref=${body}>
-    ${rows.map((row) => html`<${Row} key=${row.repository} row=${row} detail=${details.get(row.repository)} />`)}
+    ${isDrawn && rows.map((row) => html`<${Row} key=${row.repository} row=${row} detail=${details.get(row.repository)} />`)}
     ${error ? html`<tr><td colspan=${COLUMNS.length}><${ErrorMessage} error=${error} /></td></tr>` : null}
   </tbody>`;
 }
@@ -104,10 +106,8 @@ function Row({ row, detail }) {
 /** A bar for each result, oldest first. Failures are taller, so that they stand out without color. */
 function Results({ results }) {
   const failed = results.filter((status) => status === "failure").length;
+  const draw = (status) => results.map((other, index) => other === status ? `M${(index + 0.5) * BAR_STEP} ${BAR_HEIGHT}V${status === "failure" ? 0 : BAR_HEIGHT / 2}` : "").join("");
   return html`<svg class="results" role="img" aria-label="${failed} of the last ${formatCount(results.length, "run")} failed" width=${results.length * BAR_STEP} height=${BAR_HEIGHT}>
-    ${results.map((status, index) => {
-      const top = status === "failure" ? 0 : BAR_HEIGHT / 2;
-      return html`<rect key=${index} class="is-${status}" x=${index * BAR_STEP} y=${top} width=${BAR_STEP - 2} height=${BAR_HEIGHT - top} rx="1" />`;
-    })}
+    ${[...new Set(results)].map((status) => html`<path key=${status} class="is-${status}" d=${draw(status)} />`)}
   </svg>`;
 }

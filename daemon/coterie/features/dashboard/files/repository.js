@@ -4,6 +4,7 @@ import { useLiveQuery } from "./api.js";
 import { EmptyState, ErrorMessage, Failure, StatusIcon, formatDuration, getRunName, html } from "./components.js";
 import { Breakage } from "./context.js";
 import { RepositoryHeader, Run } from "./parts.js";
+import { NotStarted } from "./reasons.js";
 import { IS_REMOTE, withQuery } from "./router.js";
 import { RunList } from "./runs.js";
 
@@ -19,7 +20,7 @@ export function Page({ repository }) {
   const nameInRuns = summary?.recent[0]?.repository || repository; // a watched clone has several names
   return html`<${RepositoryHeader} repository=${nameInRuns} current="Overview" />
     <${ErrorMessage} error=${error} />
-    ${summary ? html`<${Summary} summary=${summary} />
+    ${summary ? html`<${Summary} summary=${summary} /><${NotStarted} repository=${summary.repository} />
       <section><h2>Recent runs</h2><${RunList} repository=${nameInRuns} limit=${RUNS_SHOWN} /></section>` : null}
     ${data?.total === 0 ? html`<${EmptyState}>This repository does not exist, or is not visible to you.<//>` : null}`;
 }

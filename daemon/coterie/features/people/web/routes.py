@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
+from itertools import count
 from typing import Final, NamedTuple, TypeVar
 
 import structlog
@@ -45,11 +46,12 @@ from coterie.forge.client.responses import is_temporary
 from coterie.forge.client.transport import limit_attempts
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.node.transfer.fetch_server import closing
-from coterie_protocols.clock.people import Person
+from coterie_protocols.clock.people import Person, get_team
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.authority.approval import is_fork_request, may_decide
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_numbers import find_runs
@@ -63,6 +65,8 @@ SIGNED_IN_APPROVER: Final = "you"
 """Added to the approvers of the jobs that the viewer may decide. The run's `reject_only` lists some of these."""
 ACTION_ATTEMPTS_MAX: Final = 2
 """How often a request to the forge is sent for a person's action."""
+APPROVAL_LOOKUPS_MAX: Final = 10
+"""The number of runs on a person's home page for which the forge is asked whether they may approve."""
 WORKFLOW_FETCH_S_MAX: Final = 5.0
 """How long the list of workflows waits for those that this machine does not store."""
 
@@ -313,10 +317,19 @@ async def _list_details(call: Call) -> Application:
 
 @_serves("GET /v1/home/approvals", READER)
 async def _list_approvals(call: Call) -> Application:
-    backend = call.backend
+    """Each run costs requests to the forge, so it is asked only about the newest ones that could be the person's."""
+    backend, person, asked = call.backend, call.person, count()
 
     async def list_approvable(run: Run) -> list[str]:
-        decidable = await backend.forge_usage.list_decidable(backend.people, backend.replica, call.person, run)
+        if is_fork_request(run) and run.origin and run.origin.repository_id not in call.viewer.writable:
+            return []
+        is_candidate = any(
+            may_decide(run, gate, person) or any(get_team(entry, person.host) for entry in gate.approvers)
+            for _, gate in backend.replica.runs.get_pending_approvals(run)
+        )
+        if not is_candidate or next(asked) >= APPROVAL_LOOKUPS_MAX:
+            return []
+        decidable = await backend.forge_usage.list_decidable(backend.people, backend.replica, person, run)
         return [job for job, may_approve in decidable.items() if may_approve]
 
     return build_json_response(await backend.overview.list_approvals(list_approvable))
