@@ -21,7 +21,6 @@ from coterie.actions.sandbox.isolation.isolation import (
     SLIRP_PROGRAM,
     Confinement,
     find_system_program,
-    format_ids_remedy,
 )
 from coterie.actions.sandbox.isolation.job_processes import (
     CannotStart,
@@ -31,6 +30,7 @@ from coterie.actions.sandbox.isolation.job_processes import (
     StandardStreams,
     SupervisorLost,
 )
+from coterie.actions.sandbox.isolation.remedies import format_ids_remedy
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE
 from coterie.actions.sandbox.processes.process_calls import open_memfd
 from coterie.system.locations import shorten_socket_path

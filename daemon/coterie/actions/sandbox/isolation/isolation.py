@@ -15,13 +15,13 @@ import coterie
 import coterie_protocols
 from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.actions.sandbox.isolation.host_homes import find_host_homes
+from coterie.actions.sandbox.isolation.remedies import FALLBACK_HINT, TUN_HINT, format_ids_remedy, format_slirp_hint
 from coterie.actions.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
 from coterie.actions.sandbox.processes.image_root import ImageLayout
 from coterie.actions.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
-from coterie.system.apparmor import format_allow_command, restricts_namespaces
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
@@ -56,15 +56,7 @@ DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
 _PASSWD_FILE: Final = Path("/etc/passwd")
 _STATE_DIR: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
-_SYSCTLS: Final = (
-    ("kernel/unprivileged_userns_clone", "0", "1"),
-    ("user/max_user_namespaces", "0", "15000"),
-)
-"""Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
-NAMESPACE_SYSCTLS: Final = ("kernel/apparmor_restrict_unprivileged_userns", *(name for name, _, _ in _SYSCTLS))
 RESTART_ADVICE: Final = "; then restart the daemon"
-_TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the system service: sudo coterie service install)"
-_FALLBACK_HINT: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
 
 
 class IsolationFailed(UserError):
@@ -404,27 +396,15 @@ def find_shortfalls(settings: IsolationSettings, confinement: Confinement, wante
     if confinement.level != "bwrap":
         return shortfalls
     if settings.network is True and not confinement.slirp_program:
-        remedy = _FALLBACK_HINT if wanted.slirp_program else format_package_command(*NETWORK_PACKAGES)
+        remedy = FALLBACK_HINT if wanted.slirp_program else format_package_command(*NETWORK_PACKAGES)
         has_tun = os.access(TUN_DEVICE, os.R_OK | os.W_OK)
-        shortfalls["jobs have no private network, so they share this machine's ports"] = (
-            remedy if has_tun else _TUN_HINT
-        )
+        shortfalls["jobs have no private network, so they share this machine's ports"] = remedy if has_tun else TUN_HINT
     # Root's jobs keep the machine's IDs on its network, which is either chosen or already listed.
     if not confinement.subordinate and (os.geteuid() != 0 or confinement.slirp_program):
         shortfalls["jobs have no container engine of their own, and cannot act as other users"] = format_ids_remedy()
     if os.geteuid() != 0 and not DPKG_STATUS.exists():
         shortfalls["jobs cannot install packages, except in an image"] = "run `coterie image set ubuntu-latest`"
     return shortfalls
-
-
-def format_ids_remedy() -> str:
-    """Return how to give jobs more than one user ID."""
-    if os.geteuid() == 0:
-        return "use Linux 5.19 or later, with ext4, XFS or Btrfs for the system and the data directory"
-    return (
-        f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5)), or for the "
-        "system service, run `sudo coterie service install --containers`"
-    )
 
 
 def find_system_program(name: str, search_path: str) -> str:
@@ -482,23 +462,3 @@ def _find_data_dirs() -> Iterator[Path]:
 
 def is_below(path: str, directories: Iterable[str]) -> bool:
     return any(path.startswith(directory + "/") for directory in directories)
-
-
-def format_slirp_hint(slirp_program: str | None) -> str:
-    """Return a hint for enabling the sandbox, such as the commands to run.
-
-    `slirp_program` is the value of `Confinement.slirp_program`.
-    """
-    if slirp_program == "":
-        return format_package_command("slirp4netns")
-    commands = list(_suggest_sysctl_commands(Path("/proc/sys")))
-    if os.geteuid() != 0 and restricts_namespaces():
-        commands.append(format_allow_command())
-    return " and ".join(commands) or (f"{_TUN_HINT}, or {_FALLBACK_HINT}" if slirp_program else _FALLBACK_HINT)
-
-
-def _suggest_sysctl_commands(sysctl_dir: Path) -> Iterator[str]:
-    for name, denying_value, allowing_value in _SYSCTLS:
-        file = sysctl_dir / name
-        if file.exists() and file.read_text().strip() == denying_value:
-            yield f"sysctl -w {name.replace('/', '.')}={allowing_value}"

@@ -20,7 +20,6 @@ from coterie.actions.sandbox.isolation.isolation import (
     NotConfined,
     ResourceLimits,
     find_shortfalls,
-    format_slirp_hint,
     list_candidate_levels,
 )
 from coterie.actions.sandbox.isolation.job_processes import (
@@ -32,6 +31,7 @@ from coterie.actions.sandbox.isolation.job_processes import (
     job_processes,
 )
 from coterie.actions.sandbox.isolation.probe_cache import ProbeCache
+from coterie.actions.sandbox.isolation.remedies import format_slirp_hint
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from coterie.system.disk import translate_disk_errors

@@ -10,7 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.isolation.isolation import NAMESPACE_SYSCTLS, Confinement
+from coterie.actions.sandbox.isolation.isolation import Confinement
+from coterie.actions.sandbox.isolation.remedies import NAMESPACE_SYSCTLS
 from coterie.actions.sandbox.processes import namespaces as sandbox_module
 
 _BOOT_ID_FILE: Final = "/proc/sys/kernel/random/boot_id"

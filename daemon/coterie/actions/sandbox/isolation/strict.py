@@ -17,12 +17,12 @@ from coterie.actions.sandbox.isolation.isolation import (
     IsolationSettings,
     build_confinement,
     find_system_program,
-    format_slirp_hint,
     is_below,
     is_user_prefix,
     list_runtime_paths,
 )
 from coterie.actions.sandbox.isolation.probe import find_isolation
+from coterie.actions.sandbox.isolation.remedies import format_slirp_hint
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.isolation.toolchains import (
     find_installation_root,
