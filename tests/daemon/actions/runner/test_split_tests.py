@@ -85,6 +85,15 @@ async def test_a_shard_whose_files_are_gone_skips_nothing(tmp_path: Path) -> Non
     assert "none of this shard's own files exists" in harness.log.text
 
 
+async def test_a_shard_whose_files_have_no_tests_left_runs_a_file_of_another(tmp_path: Path) -> None:
+    workflow = make_workflow({"run": PYTEST, "env": PYTEST_ENV})
+    durations = {"sub/test_emptied.py": 900, "sub/test_a.py": 200, "sub/test_b.py": 100, "sub/test_gone.py": 1}
+    files = {"sub/test_emptied.py": "# The tests have moved.\ndef make_cart(): pass"}
+    files |= dict.fromkeys(("sub/test_a.py", "sub/test_b.py"), "def test(): pass")
+    tests = await run_shard(RunnerHarness(tmp_path), workflow, 1, files, durations)
+    assert tests.durations.keys() == {"sub/test_b.py"}
+
+
 async def test_only_the_step_that_asks_provides_durations(tmp_path: Path) -> None:
     report = 'echo \'<testsuite><testcase classname="{0}" name="t" time="2"/></testsuite>\' > {0}.xml'
     workflow = json.loads(make_workflow({"run": f"{report.format('a')} $COTERIE_PYTEST_SKIP"}))

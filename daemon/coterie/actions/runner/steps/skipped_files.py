@@ -19,6 +19,9 @@ ARGUMENTS_BYTES_MAX: Final = 96 * 1024
 """Vitest's arguments, which npm joins into one. Further files run in every shard."""
 _NOT_PLANNED: Final = "only a submitted job is split, if its matrix has a `shard` key and is known at the start"
 _GLOB_SPECIAL: Final = re.compile(r"[^\w/.\-\x80-\U0010ffff]")
+_PYTHON_TEST: Final = re.compile(rb"\bdef test|\bclass \w*Test|>>>")
+_SEARCHED_BYTES_MAX: Final = 1024 * 1024
+_SEARCHED_FILES_MAX: Final = 50
 _JEST_FILTER: Final = """const skipped = new Set({paths});
 // Jest 30 expects paths, and earlier versions objects.
 module.exports = (paths) => ({{ filtered: paths.filter((p) => !skipped.has(p)).flatMap((p) => [p, {{ test: p }}]) }});
@@ -37,10 +40,14 @@ async def build_skip_variables(step: StepContext) -> dict[str, str]:
         if shard is None:
             step.write(f"No test file is skipped: {find_obstacle(job.definition) or _NOT_PLANNED}.")
         elif not skipped:
-            step.write("No test file is skipped: no other shard has a file with a recorded duration.")
-        elif not await trio.to_thread.run_sync(_has_any_file, workspace, own, abandon_on_cancel=True):
+            step.write(
+                "No test file is skipped: no durations are recorded, or no other shard has the same matrix values."
+            )
+        elif not await trio.to_thread.run_sync(_find_file, workspace, own, abandon_on_cancel=True):
             step.write("No test file is skipped: none of this shard's own files exists.")
         else:
+            if runner == "PYTEST":
+                skipped = await trio.to_thread.run_sync(_leave_a_test, workspace, own, skipped, abandon_on_cancel=True)
             root = str(workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve())
             if (container := job.resources.containers.job) is not None:
                 root = container.paths.to_container(str(workspace.source))
@@ -49,14 +56,23 @@ async def build_skip_variables(step: StepContext) -> dict[str, str]:
     return variables
 
 
-def _has_any_file(workspace: Workspace, paths: Sequence[str]) -> bool:
-    """Test runners fail if they find no test."""
+def _leave_a_test(workspace: Workspace, own: Sequence[str], skipped: list[str]) -> list[str]:
+    """pytest fails if it finds no test. If the shard's own files seem to have none left, spare a fast one that has."""
+    if _find_file(workspace, own[:_SEARCHED_FILES_MAX], _PYTHON_TEST):
+        return skipped
+    spared = _find_file(workspace, skipped[::-1][:_SEARCHED_FILES_MAX], _PYTHON_TEST)
+    return [path for path in skipped if path != spared]
+
+
+def _find_file(workspace: Workspace, paths: Sequence[str], content: re.Pattern[bytes] | None = None) -> str:
+    """Return the first path that exists and has the content, or an empty string."""
     root = workspace.root.parent.resolve() / workspace.root.name
     for path in paths:
         if file := open_guarded(workspace.source / path, root):
-            file.close()
-            return True
-    return False
+            with file:
+                if content is None or content.search(file.read(_SEARCHED_BYTES_MAX)):
+                    return path
+    return ""
 
 
 def _format_value(step: StepContext, runner: str, paths: Sequence[str]) -> tuple[str, int]:
