@@ -20,6 +20,7 @@ from coterie.cli.runs.list_repositories import resolve_repository
 from coterie.cli.runs.reasons import explain_commit
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
 from support.cli_runner import run_command
 from support.git_repository import WorkTree
 
@@ -248,3 +249,27 @@ jobs:
         assert "preparing" not in output
         assert "test (4)" not in output
     assert run_command(capsys, "logs", "last", "test").out.count("| preparing") == 2
+
+
+def test_watch_never_takes_the_approval_of_a_fork_for_its_result(clone: Clone, monkeypatch: pytest.MonkeyPatch) -> None:
+    fields = {"file": APPROVAL_FILE, "event": "pull_request", "branch": "", "pull_request": 4, "head": clone.commit}
+    approval, other = make_row("approval", **fields), make_row("other", head="1" * 40, branch="main")
+    client = ScriptedClient([approval])
+    client.recent, client.changes = [approval, other], [make_change(ref="", pull_request=4)]
+    monkeypatch.chdir(clone.directory)
+    monkeypatch.setenv("XDG_STATE_HOME", str(clone.directory.parent / "state"))
+    monkeypatch.setattr(watch_command, "get_client", lambda _: client)
+    monkeypatch.setattr(Clone, "may_be_pushed", lambda _: False)  # only the fork has the commit
+    monkeypatch.setattr(head_runs, "sleep", lambda _: pytest.fail("the reason is known"))
+    with pytest.raises(NotFound, match="no run has started"):
+        next(watch_command._select_runs(None, False, None))
+
+
+def test_explain_in_an_unpolled_clone_ignores_other_repositories(clone: Clone, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(clone.directory)
+    clone.query("remote", "set-url", "origin", "git@example.org:unlisted/other.git")
+    client = ScriptedClient([])
+    client.changes = [make_change(pull_request=12)]
+    with pytest.raises(NotFound) as error:
+        explain_commit(cast(Client, client), "#12", NotFound("no such run"))
+    assert "no machine polls this repository" in error.value.hint

@@ -12,6 +12,7 @@ from coterie.cli.runs.reasons import ROWS_MAX, fetch_reasons, format_reasons
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument, RepositoryReasonsDocument, RunRowDocument
 from coterie_protocols.errors import NotFound
+from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
 
 WAIT_S: Final = 30.0
 DISCOVERY_WAIT_S: Final = 75.0
@@ -46,8 +47,12 @@ class HeadRuns:
         return _collect_names(self._repositories) - _collect_names(own) if own else set()
 
     def list_foreign_runs(self) -> set[str]:
-        """Return the IDs of the recent runs for commits of other repositories."""
-        return {row["run"] for row in self._recent if row["head"] and row["repository"] and not self.is_own(row)}
+        """Return the IDs of the recent runs that say nothing about this clone: approvals, and others' commits."""
+        return {
+            row["run"]
+            for row in self._recent
+            if row["file"] == APPROVAL_FILE or (row["head"] and row["repository"] and not self.is_own(row))
+        }
 
     def is_own(self, row: RunRowDocument) -> bool:
         """Return whether a run belongs to the clone's repository. On a forge, a shared commit may be that of a fork."""
@@ -70,7 +75,8 @@ class HeadRuns:
             is_recent = any(seconds_between(row["ended_at"], None) < RECENT_S for row in pushed)
             return pushed if is_recent or not active else []
         repositories, known = self._repositories, self._known
-        if not (repositories or known) or (active and not self._expects_run(known)):
+        is_expected = self._expects_run(known) or any(item["changes"] for item in self._fetch_reasons())
+        if not (repositories or known) or (active and not is_expected):
             return []
         if wait_s is not None:
             return self._wait(pushed, wait_s, is_patient=True)
@@ -102,7 +108,7 @@ class HeadRuns:
             return pushed
         hint = "check that it is pushed and matches a workflow's `on`; for polling problems: coterie repository list"
         if any(item["changes"] for item in reasons):
-            hint = "to wait for a pull request that was just opened: coterie watch --wait 120"
+            hint = "if you have just opened a pull request or approved it, run: coterie watch --wait 120"
         elif not self._clone.may_be_pushed():
             hint = "it is not on a remote branch; push it first: git push"
         raise NotFound(f"no run has started for commit {commit}", hint)
@@ -116,6 +122,8 @@ class HeadRuns:
         changes = [change for item in reasons for change in item["changes"]]
         if not changes or any(change["awaits_pull_request"] for change in changes):
             return False
+        if is_patient and any(not item["workflow"] for c in changes if c["pull_request"] for item in c["reasons"]):
+            return False  # the whole pull request is held, for example until its approval
         refs = {change["ref"] for change in changes} | {row["branch"] or row["tag"] for row in rows}
         has_pull_request = any(change["pull_request"] for change in changes)
         defaults = {item.get("default_branch") for item in self._repositories if item["repository"] in self._own}
@@ -150,7 +158,10 @@ class HeadRuns:
 
     def _fetch(self) -> list[RunRowDocument]:
         rows = self._client.run_rows(ROWS_MAX, commit=self._clone.commit)["rows"]
-        return [row for row in rows if row["repository"].lower() not in self._foreign_names]
+        # The run that approves a fork's commit succeeds before that commit is tested.
+        return [
+            row for row in rows if row["file"] != APPROVAL_FILE and row["repository"].lower() not in self._foreign_names
+        ]
 
     def _select(self, rows: Sequence[RunRowDocument]) -> list[RunRowDocument]:
         """Return the runs for HEAD's branch and tags. The same commit may have run earlier on another branch."""

@@ -31,7 +31,8 @@ class CommitExplanation(NamedTuple):
 
 
 def format_trigger(row: RunRowDocument) -> str:
-    return f"{row['event']} of {row['head'][:7]} on {row['branch'] or row['tag'] or row['head_branch']}"
+    ref = row["branch"] or row["tag"] or row["head_branch"]
+    return f"{row['event']} of {row['head'][:7]}{f' on {ref}' if ref else ''}"
 
 
 def format_reasons(repositories: Sequence[RepositoryReasonsDocument]) -> Iterator[str]:
@@ -75,7 +76,8 @@ def explain_commit(client: Client, name: str, error: UserError) -> CommitExplana
     filters = {"repository": min(own) if len(own) == 1 else "", "event": "pull_request"} if pull else {"commit": commit}
     rows = select_pushed_runs(client.run_rows(ROWS_MAX, **filters)["rows"])
     if pull:  # its number means something else in every repository
-        repositories = [item for item in repositories if item["repository"] in own or not (own or pull[1])]
+        is_named = bool(own or pull[1] or (clone and clone.query("remote")))
+        repositories = [item for item in repositories if item["repository"] in own or not is_named]
         rows, repositories = _select_pull_request(rows, repositories, int(pull[2]))
     is_known = bool(rows) or any(item["changes"] for item in repositories)
     may_be_own = not is_known and (pull or (clone and clone.query("cat-file", "-t", commit)))

@@ -90,7 +90,7 @@ function Row({ row, detail }) {
   const deployed = Object.entries(detail?.deployed ?? {});
   return html`<tr>
     <td><a href=${buildRepositoryPath(repository)} title=${repository}><b>${row.name}</b></a>
-      ${problems.length ? html`<p class="is-warn"><${StatusIcon} kind="warn" /> ${problems[0]}</p>` : null}</td>
+      ${problems.length ? html`<p class="is-warn" title=${problems.join("\n")}><${StatusIcon} kind="warn" /> ${problems[0]}</p>` : null}</td>
     <td>${row.run
       ? html`<span class="ref">${branch}</span> <a class="plain" href=${buildJobPath(row.run)}><${Status} status=${row.status} /></a><${Provisional} when=${row.is_provisional} />`
       : html`<span class="quiet-text">${branch ? `no runs on ${branch}` : "not added"}</span>`}</td>

@@ -20,8 +20,9 @@ export function Page({ repository }) {
   const nameInRuns = summary?.recent[0]?.repository || repository; // a watched clone has several names
   return html`<${RepositoryHeader} repository=${nameInRuns} current="Overview" />
     <${ErrorMessage} error=${error} />
-    ${summary ? html`<${Summary} summary=${summary} /><${NotStarted} repository=${summary.repository} />
-      <section><h2>Recent runs</h2><${RunList} repository=${nameInRuns} limit=${RUNS_SHOWN} /></section>` : null}
+    ${summary ? html`<${Summary} summary=${summary} />
+      <section><h2>Recent runs</h2><${RunList} repository=${nameInRuns} limit=${RUNS_SHOWN} /></section>
+      <${NotStarted} repository=${summary.repository} />` : null}
     ${data?.total === 0 ? html`<${EmptyState}>This repository does not exist, or is not visible to you.<//>` : null}`;
 }
 
