@@ -28,9 +28,9 @@ def list_members(count: int, slots: int) -> list[Member]:
     return [Member(name, slots=slots) for name in ("founder", *(f"m{number}" for number in range(1, count)))]
 
 
-def simulate(members: Sequence[Member], pushes: Sequence[Push], seed: int = 1) -> list[Attempt]:
+def simulate(members: Sequence[Member], pushes: Sequence[Push], seed: int = 1, job_s: float = JOB_S) -> list[Attempt]:
     """Submit each run after its delay, and return the attempts, of which every task has one."""
-    swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=JOB_S, sigma=0.0)), members, [Delay(0.001, 0.1)])
+    swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=job_s, sigma=0.0)), members, [Delay(0.001, 0.1)])
 
     async def scenario(swarm: Swarm) -> None:
         for delay_s, build in pushes:
@@ -75,6 +75,13 @@ def test_no_idle_member_starts_more_than_its_share(seed: int) -> None:
         assert (starts.total(), max(starts.values())) == (size, ceil(size / count))
         started_s = [attempt.started_s for attempt in attempts if attempt.task.startswith(name)]
         assert max(started_s) - min(started_s) < 1.0, "no job waited for an absent assignee"
+
+
+@pytest.mark.parametrize("size", [3, 7])
+def test_jobs_that_end_before_their_siblings_are_claimed_still_count(size: int) -> None:
+    pushes = [push(*list_jobs("test", size), at_s=3 * number) for number in range(6)]
+    attempts = simulate(list_members(3, 4), pushes, job_s=0.02)
+    assert max(Counter((attempt.run, attempt.machine) for attempt in attempts).values()) == ceil(size / 3)
 
 
 def test_matrix_that_is_known_only_at_run_time_spreads() -> None:

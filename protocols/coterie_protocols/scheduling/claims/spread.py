@@ -6,7 +6,7 @@ claims they have seen. Only the time of a claim depends on it, so a disagreement
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
@@ -23,16 +23,34 @@ def spread_jobs(
     reserved: Mapping[PeerId, Resources],
 ) -> None:
     """Set the `assignee` of each waiting job. `claims` has the holder and the key of every claimed task."""
-    jobs, claimed = defaultdict[RunId, list[OpenTask]](list), defaultdict[RunId, Counter[PeerId]](Counter)
+    jobs, claimed = defaultdict[RunId, list[OpenTask]](list), defaultdict[RunId, dict[str, PeerId]](dict)
     for job in waiting:
         job.assignee = None
         if job.may_spread:
             jobs[job.key[0]].append(job)
-    for peer, (run, _) in claims:
-        claimed[run][peer] += 1
+    for peer, (run, task) in claims:
+        claimed[run].setdefault(task, peer)
     for run, siblings in jobs.items():
+        claimed[run].update(_iter_ended_siblings(candidates, siblings))
         if len(siblings) > 1 or claimed[run]:
-            _assign(candidates, siblings, claimed[run], Counter(free), reserved)
+            _assign(candidates, siblings, Counter(claimed[run].values()), Counter(free), reserved)
+
+
+def _iter_ended_siblings(candidates: Candidates, jobs: Sequence[OpenTask]) -> Iterator[tuple[str, PeerId]]:
+    """Yield the ID and member of each job that became ready with `jobs`, and has already run.
+
+    Jobs under `max-parallel` do not become ready together, and the results of a rerun may have been kept.
+    """
+    run = candidates.state.run(jobs[0].key[0])
+    if run is None or run.submission is None or run.submission.op.rerun is not None:
+        return
+    specs = (run.specs.get(job.key[1]) for job in jobs)
+    needs = {spec.needs for spec in specs if spec and not spec.max_parallel}
+    for spec in run.specs.values():
+        if spec.needs in needs and not spec.deferred:
+            view = run.get_view(spec.id, candidates.state.authority)
+            if view.done and view.status != "skipped":
+                yield spec.id, view.done.header.author
 
 
 def _assign(
