@@ -22,7 +22,8 @@ STEMS = ["a", "a_b", "a b", "[id]", "i", "*", "(x)+{y,z}!'$é", "-d/a", "@d/a", 
 PYTEST = f'{sys.executable} -m pytest -q --junitxml=junit.xml ${{COTERIE_PYTEST_SKIP:+"@$COTERIE_PYTEST_SKIP"}}'
 PYTEST_ENV = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 JAVASCRIPT = {
-    "vitest": "vitest run --globals --no-isolate --reporter=junit --outputFile=junit.xml $COTERIE_VITEST_SKIP",
+    "vitest": "vitest run --globals --no-isolate --reporter=default --reporter=junit --outputFile=junit.xml "
+    "$COTERIE_VITEST_SKIP",
     "jest": 'jest -i --reporters=jest-junit ${COTERIE_JEST_SKIP:+"--filter=$COTERIE_JEST_SKIP"}',
 }
 
@@ -33,15 +34,19 @@ def make_workflow(step: dict, **job: object) -> str:
     return json.dumps({"on": "push", "jobs": {"t": {"runs-on": "linux", "strategy": strategy, "steps": steps, **job}}})
 
 
-async def run_shard(harness: RunnerHarness, workflow: str, shard: int, files: dict, durations: dict) -> JobTests:
+def make_shard(harness: RunnerHarness, workflow: str, shard: int, files: dict, durations: dict):
     task = harness.make_task(workflow, f"t ({shard})", source=harness.store_tree(files))
     submission = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
     (suite,) = find_suites(submission)
     plan = encode_submission(replace(submission, splits=assign_suites([suite], {suite.id: durations})))
-    result = await harness.run(replace(task, plan=harness.blobs.put(plan)), JOB_S_MAX)
+    return replace(task, plan=harness.blobs.put(plan))
+
+
+async def run_shard(harness: RunnerHarness, workflow: str, shard: int, files: dict, durations: dict) -> JobTests:
+    result = await harness.run(task := make_shard(harness, workflow, shard, files, durations), JOB_S_MAX)
     assert result.status == "success", harness.log.text
     (job,) = decode_steps_untrusted(harness.blobs.read_bytes(result.steps))
-    assert job.tests.suite == suite.id
+    assert [job.tests.suite] == [*decode_submission_untrusted(harness.blobs.read_bytes(task.plan)).splits]
     return job.tests
 
 
@@ -75,7 +80,11 @@ async def test_javascript(tmp_path: Path, packages: str) -> None:
     env = {"JEST_JUNIT_ADD_FILE_ATTRIBUTE": "true", "NODE_PATH": f"{directory}/node_modules"}
     step = {"run": f"{directory}/node_modules/.bin/{JAVASCRIPT[packages.partition('@')[0]]}", "env": env}
     tests = {f"sub/{stem}.test.js": "test('it', () => {});" for stem in STEMS}
-    await check_runner(RunnerHarness(tmp_path), step, tests, {"sub/package.json": "{}"}, "sub/new.test.js")
+    await check_runner(harness := RunnerHarness(tmp_path), step, tests, {"sub/package.json": "{}"}, "sub/new.test.js")
+    workspaces = make_workflow({**step, "run": f"for package in a b; do (cd $package && {step['run']}); done"})
+    tests = {f"sub/{name}/{name}.test.js": "test('it', () => {});" for name in "ab"}
+    files = tests | {f"sub/{name}/package.json": "{}" for name in "ab"}
+    assert (await run_shard(harness, workspaces, 1, files, dict.fromkeys(tests, 1))).passed == 2
 
 
 async def test_a_shard_whose_files_are_gone_skips_nothing(tmp_path: Path) -> None:
@@ -85,13 +94,40 @@ async def test_a_shard_whose_files_are_gone_skips_nothing(tmp_path: Path) -> Non
     assert "none of this shard's own files exists" in harness.log.text
 
 
-async def test_a_shard_whose_files_have_no_tests_left_runs_a_file_of_another(tmp_path: Path) -> None:
-    workflow = make_workflow({"run": PYTEST, "env": PYTEST_ENV})
-    durations = {"sub/test_emptied.py": 900, "sub/test_a.py": 200, "sub/test_b.py": 100, "sub/test_gone.py": 1}
-    files = {"sub/test_emptied.py": "# The tests have moved.\ndef make_cart(): pass"}
-    files |= dict.fromkeys(("sub/test_a.py", "sub/test_b.py"), "def test(): pass")
-    tests = await run_shard(RunnerHarness(tmp_path), workflow, 1, files, durations)
-    assert tests.durations.keys() == {"sub/test_b.py"}
+@pytest.mark.parametrize(
+    "own",
+    [
+        "# The tests have moved.",
+        "import pytest\npytest.importorskip('absent')\ndef test(): pass",
+        "def test_slow(): pass",
+    ],
+)
+async def test_a_shard_that_is_left_without_tests_runs_all(tmp_path: Path, own: str) -> None:
+    workflow = make_workflow({"run": f"{PYTEST} -k 'not slow'", "env": PYTEST_ENV})
+    files, durations = (
+        {"sub/test_own.py": own, "sub/test_a.py": "def test(): pass"},
+        {"sub/test_own.py": 900, "sub/test_a.py": 1},
+    )
+    assert (await run_shard(RunnerHarness(tmp_path), workflow, 1, files, durations)).passed == 1
+
+
+@pytest.mark.parametrize(
+    ("script", "fencing_token", "starts"),
+    [
+        ("exit 1", None, 1),
+        ("exit 5", None, 1),
+        ("echo 'No tests found, exiting with code 1'; exit 1", None, 2),
+        ("echo 'No tests found, exiting with code 1'; exit 1", 7, 1),
+    ],
+    ids=["failed test", "status of another runner", "empty suite", "protected job"],
+)
+async def test_a_failure_that_splitting_did_not_cause_stands(
+    tmp_path: Path, script: str, fencing_token: int | None, starts: int
+) -> None:
+    harness, workflow = RunnerHarness(tmp_path), make_workflow({"run": f"echo be''gun $COTERIE_JEST_SKIP; {script}"})
+    task = make_shard(harness, workflow, 1, {"sub/a.js": "", "sub/b.js": ""}, {"sub/a.js": 2, "sub/b.js": 1})
+    result = await harness.run(replace(task, fencing_token=fencing_token), JOB_S_MAX)
+    assert (result.status, harness.log.text.count("begun")) == ("failure", starts)
 
 
 async def test_only_the_step_that_asks_provides_durations(tmp_path: Path) -> None:

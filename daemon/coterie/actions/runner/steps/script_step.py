@@ -16,7 +16,7 @@ import trio
 
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.steps.environment_files import PATH_BYTES_MAX
-from coterie.actions.runner.steps.skipped_files import build_skip_variables
+from coterie.actions.runner.steps.skipped_files import build_skip_variables, run_shard
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
@@ -62,9 +62,10 @@ async def run_script(step: StepContext) -> None:
     await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))
     cwd = resolve_working_directory(step, directory)
     is_split = SKIP_VARIABLE.search(definition.run or "") is not None
-    env |= await build_skip_variables(step) if is_split else {}
+    variables = await build_skip_variables(step) if is_split else {}
+    run = partial(run_shard, step, variables) if variables else None
     with step.job.reports.watch_tests() if is_split and not step.scope.path else nullcontext():
-        await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error)
+        await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error, run)
 
 
 def resolve_working_directory(step: StepContext, evaluated: str) -> Path:

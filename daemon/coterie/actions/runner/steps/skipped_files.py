@@ -2,7 +2,8 @@
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import accumulate
 from typing import Final
 
@@ -11,6 +12,8 @@ import trio
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.actions.sandbox.isolation.job_processes import Exit, JobCommand
+from coterie.actions.sandbox.output_reader import OutputListener
 from coterie.actions.sandbox.untrusted_files import open_guarded
 from coterie.actions.sandbox.workspace import Workspace
 from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE, find_obstacle
@@ -19,9 +22,9 @@ ARGUMENTS_BYTES_MAX: Final = 96 * 1024
 """Vitest's arguments, which npm joins into one. Further files run in every shard."""
 _NOT_PLANNED: Final = "only a submitted job is split, if its matrix has a `shard` key and is known at the start"
 _GLOB_SPECIAL: Final = re.compile(r"[^\w/.\-\x80-\U0010ffff]")
-_PYTHON_TEST: Final = re.compile(rb"\bdef test|\bclass \w*Test|>>>")
-_SEARCHED_BYTES_MAX: Final = 1024 * 1024
-_SEARCHED_FILES_MAX: Final = 50
+_NO_TESTS: Final = re.compile(r"No test(s| files) found, exiting with code 1|no tests ran")
+"""What Jest, Vitest and pytest print. Only pytest has an exit code for it, which a wrapper may replace."""
+_PYTEST_NO_TESTS: Final = 5
 _JEST_FILTER: Final = """const skipped = new Set({paths});
 // Jest 30 expects paths, and earlier versions objects.
 module.exports = (paths) => ({{ filtered: paths.filter((p) => !skipped.has(p)).flatMap((p) => [p, {{ test: p }}]) }});
@@ -39,15 +42,15 @@ async def build_skip_variables(step: StepContext) -> dict[str, str]:
         )
         if shard is None:
             step.write(f"No test file is skipped: {find_obstacle(job.definition) or _NOT_PLANNED}.")
+        elif job.config.task.fencing_token is not None:
+            step.write("No test file is skipped: the job is protected, so this step could not be repeated.")
         elif not skipped:
             step.write(
                 "No test file is skipped: no durations are recorded, or no other shard has the same matrix values."
             )
-        elif not await trio.to_thread.run_sync(_find_file, workspace, own, abandon_on_cancel=True):
+        elif not await trio.to_thread.run_sync(_has_any_file, workspace, own, abandon_on_cancel=True):
             step.write("No test file is skipped: none of this shard's own files exists.")
         else:
-            if runner == "PYTEST":
-                skipped = await trio.to_thread.run_sync(_leave_a_test, workspace, own, skipped, abandon_on_cancel=True)
             root = str(workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve())
             if (container := job.resources.containers.job) is not None:
                 root = container.paths.to_container(str(workspace.source))
@@ -56,23 +59,41 @@ async def build_skip_variables(step: StepContext) -> dict[str, str]:
     return variables
 
 
-def _leave_a_test(workspace: Workspace, own: Sequence[str], skipped: list[str]) -> list[str]:
-    """pytest fails if it finds no test. If the shard's own files seem to have none left, spare a fast one that has."""
-    if _find_file(workspace, own[:_SEARCHED_FILES_MAX], _PYTHON_TEST):
-        return skipped
-    spared = _find_file(workspace, skipped[::-1][:_SEARCHED_FILES_MAX], _PYTHON_TEST)
-    return [path for path in skipped if path != spared]
+async def run_shard(
+    step: StepContext, variables: Mapping[str, str], command: JobCommand, listener: OutputListener
+) -> Exit:
+    """Run a script with the skip `variables`, and again without them if it fails because no test is left.
+
+    Only the test runner knows which tests it selects. Accepting its failure would also pass a suite that has none.
+    """
+    is_empty = False
+
+    def search(text: str) -> str:
+        nonlocal is_empty
+        is_empty = is_empty or _NO_TESTS.search(text) is not None
+        return text
+
+    searching = replace(
+        listener,
+        on_line=lambda line: listener.on_line(search(line)),
+        on_block=lambda lines: listener.on_block(search(lines)),
+    )
+    exit_ = await step.job.run(replace(command, env={**command.env, **variables}), searching)
+    is_pytest = "COTERIE_PYTEST_SKIP" in variables
+    if exit_.ok or not (is_empty or (is_pytest and exit_.code == _PYTEST_NO_TESTS)):
+        return exit_
+    advice = "" if is_pytest else " If the step starts the runner in several packages, add --passWithNoTests."
+    step.write(f"The test runner found no tests for this shard, so the step runs again and skips nothing.{advice}")
+    return await step.job.run(command, listener)
 
 
-def _find_file(workspace: Workspace, paths: Sequence[str], content: re.Pattern[bytes] | None = None) -> str:
-    """Return the first path that exists and has the content, or an empty string."""
+def _has_any_file(workspace: Workspace, paths: Sequence[str]) -> bool:
     root = workspace.root.parent.resolve() / workspace.root.name
     for path in paths:
         if file := open_guarded(workspace.source / path, root):
-            with file:
-                if content is None or content.search(file.read(_SEARCHED_BYTES_MAX)):
-                    return path
-    return ""
+            file.close()
+            return True
+    return False
 
 
 def _format_value(step: StepContext, runner: str, paths: Sequence[str]) -> tuple[str, int]:
