@@ -161,3 +161,12 @@ async def test_only_a_rerun_that_deploys_after_a_newer_run_is_a_rollback(tmp_pat
         assert not (await OverviewService(node.service).get_row(repeated.run)).is_rollback
         print_run(to_jsonable_python(node.service.run(rows[2].run)), {key(1).peer_id: "desk"}, row=asdict(rows[2]))
         assert "push, rollback by desk" in capsys.readouterr().out
+
+
+async def test_the_gate_of_a_job_without_a_matrix_has_the_name_of_the_job(tmp_path: Path) -> None:
+    async with start(tmp_path, key(1).peer_id) as node:
+        run = await submit(node, "needs: lint, concurrency: '${{ needs.lint.result }}'")
+        with node.service.watch_changes() as changes:
+            while not (gates := [job for job in node.service.run(run).jobs if job.approvers]):
+                await anext(changes)
+        assert [(gate.id, gate.name) for gate in gates] == [("ship (approval gate)", "ship")]

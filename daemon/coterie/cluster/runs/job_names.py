@@ -31,7 +31,9 @@ def name_tasks(run: Run, specs: Sequence[TaskSpec]) -> dict[str, str]:
 def _format_id(spec: TaskSpec) -> str:
     """Return the ID of a task's job. The only placeholder that has matrix values is a gate, and its name says so."""
     job = strip_placeholder(spec.id)
-    return job + GATE_SUFFIX if spec.deferred and job not in (spec.id, spec.job) else hide_placeholder(spec.id)
+    if job == spec.job:
+        return job
+    return job + GATE_SUFFIX if spec.deferred and job != spec.id else hide_placeholder(spec.id)
 
 
 def _list_path(run: Run, spec: TaskSpec) -> tuple[TaskSpec, ...]:

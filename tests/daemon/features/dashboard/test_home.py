@@ -229,3 +229,45 @@ async def test_the_forge_is_asked_about_few_approvals_and_never_about_those_of_o
         await web.sign_in()
         await web.browser.get("/v1/home/approvals")
     assert [call.args[1] for call in web.people.list_decidable.call_args_list] == runs[:0:-1]
+
+
+async def test_a_new_approval_never_takes_the_click_for_another(team: Team, chromium: Browser) -> None:
+    script = """
+        const { approvals: [first] } = await page.evaluate(async () => (await fetch("/v1/home/approvals")).json());
+        const second = { ...first, job: "other", run: { ...first.run, title: "Unreviewed" } };
+        let approvals = [first];
+        await page.route("**/v1/home/approvals", (route) => route.fulfill({ json: { approvals, again_s: 0.1 } }));
+        await page.reload();
+        await page.locator(".approval").getByText("adds 2 commits").waitFor();
+        approvals = [second, first];
+        await page.getByText("Unreviewed").waitFor();
+        const titles = await page.locator(".approval .pair b").allInnerTexts();
+        await page.getByRole("button", { name: "Approve" }).last().click({ trial: true });
+        await page.evaluate(() => {
+            const button = [...document.querySelectorAll(".approval button.main")].at(-1);
+            window.onceMoved = new Promise((resolve) => new MutationObserver(() => {
+                if (!document.querySelectorAll(".approval")[1]) resolve(getComputedStyle(button).pointerEvents);
+            }).observe(document.body, { subtree: true, childList: true }));
+        });
+        approvals = [second];
+        return [titles, await page.evaluate(() => onceMoved)];
+    """
+    team.ask_for_approval()
+    async with team.serve(chromium, "write") as (web, visit):
+        web.people.list_decidable = AsyncMock(return_value={"deploy (...)": True})
+        assert await visit(script) == [["Release 2", "Unreviewed"], "none"]
+
+
+async def test_a_pull_request_does_not_show_the_result_of_an_older_commit(team: Team, chromium: Browser) -> None:
+    script = """
+        await rows.getByRole("link", { name: "acme/shop" }).click();
+        await page.getByRole("heading", { name: "Not started" }).waitFor();
+        return page.locator("article", { hasText: "Open pull requests" }).locator("li").allTextContents();
+    """
+    async with team.serve(chromium) as (web, visit):
+        web.member.wall_ms = unix_ms()
+        for number, time_ms in ((3, unix_ms()), (2, 1)):
+            record = ReasonRecord(f"pull/{number}", "a" * 40, "", 0, time_ms, True, (("", "it has merge conflicts"),))
+            await publish_record(web.member.peer.node, team.shop.id, record)
+        newest, resolved, _ = await visit(script)
+    assert ("success" in newest, "merge conflicts" in newest, "merge conflicts" in resolved) == (False, True, False)

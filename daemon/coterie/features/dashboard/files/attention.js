@@ -3,7 +3,7 @@
 import { Approval } from "./actions.js";
 import { useLiveQuery } from "./api.js";
 import {
-  ErrorMessage, Failure, RelativeTime, RunKind, ShowMore, StatusIcon, buildJobPath, getDuplicateKeyError, getJobName, html, shortenRepository, useStableRows, useState,
+  ErrorMessage, Failure, RelativeTime, RunKind, ShowMore, StatusIcon, buildJobPath, getDuplicateKeyError, getJobName, html, shortenRepository, useRef, useState,
 } from "./components.js";
 import { Changes, usePendingDeployments } from "./deployments.js";
 import { Run } from "./parts.js";
@@ -14,15 +14,18 @@ const SHOWN_AT_FIRST = matchMedia("(width < 48rem)").matches ? 2 : 3;
 export function Attention({ home }) {
   const { data, error } = useLiveQuery("/v1/home/approvals");
   const rows = (data?.approvals ?? []).map((item) => ({ ...item, key: `${item.run.run} ${item.job}` }));
-  const [approvals, onMouseMove] = useStableRows(rows, "key"); // a new approval must not slide under the pointer
+  const order = useRef([]); // a new approval goes last, so that it displaces none that the viewer is reading
+  const byKey = new Map(rows.map((row) => [row.key, row]));
+  order.current = [...new Set([...order.current, ...byKey.keys()])].filter((key) => byKey.has(key));
+  const approvals = order.current.map((key) => byKey.get(key));
   const pullRequest = (row) => html`<${Failed} key=${row.run} row=${row} name="#${row.pull_request} ${row.title}"
     detail=${[shortenRepository(row.repository), IS_REMOTE ? "" : row.actor].filter(Boolean).join(" · ")} />`;
   const branch = (row) => html`<${Failed} key=${row.run} row=${row} name=${shortenRepository(row.repository)} detail=${row.title || row.workflow} />`;
   return html`<div class="attention">
     ${IS_REMOTE ? null : html`<${Outages} />`}
     <${ErrorMessage} error=${error} />
-    <div onMouseMove=${onMouseMove}><${List} kind="asks" title="Waiting for your approval" total=${approvals.length}
-      items=${approvals.map((item) => html`<${Request} key=${item.key} item=${item} />`)} /></div>
+    <${List} kind="asks" title="Waiting for your approval" total=${approvals.length}
+      items=${approvals.map((item) => html`<${Request} key=${item.key} item=${item} />`)} />
     <div class="columns">
       <${List} title=${IS_REMOTE ? "Your failing pull requests" : "Failing pull requests"} total=${home.failing_pull_requests_total}
         items=${home.failing_pull_requests.map(pullRequest)} rest="/runs?status=failure&event=pull_request" />
@@ -55,7 +58,7 @@ function Request({ item: { run: row, job, name, environments } }) {
     <div>
       <div class="pair">
         <span><${StatusIcon} kind="asks" /><a href=${buildJobPath(row.run)}><b>${row.title || row.workflow}</b></a><${RunKind} row=${row} />${" "}
-          <span class="quiet-text">${[shortenRepository(row.repository), row.branch || row.tag || row.head_branch, jobName].filter(Boolean).join(" · ")}</span></span>
+          <span class="quiet-text">${[shortenRepository(row.repository), row.pull_request ? `#${row.pull_request}` : row.branch || row.tag, jobName].filter(Boolean).join(" · ")}</span></span>
         <${RelativeTime} at=${row.submitted_at} />
       </div>
       <div class="inset"><${ErrorMessage} error=${error} /><${Changes} environments=${data?.environments.filter(({ environment }) => own.has(environment)) ?? []} /></div>

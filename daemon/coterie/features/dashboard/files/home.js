@@ -21,7 +21,7 @@ export function Page({ query }) {
   const namesakes = Map.groupBy(data.repositories, ({ repository }) => shortenRepository(repository));
   const rows = [...namesakes]
     .flatMap(([name, group]) => group.map((row) => ({ ...row, status: row.awaits_approval ? "waiting" : row.status, name: group.length > 1 ? row.repository : name })))
-    .filter(({ name, status }) => words.every((word) => name.toLowerCase().includes(word) || word === status));
+    .filter(({ name, status }) => words.every((word) => name.toLowerCase().includes(word) || (word.length > 2 && status?.startsWith(word))));
   return html`<h1 class="unseen">Home</h1>
     <${ErrorMessage} error=${error} />
     <${Attention} home=${data} />

@@ -8,13 +8,21 @@ import { withQuery } from "./router.js";
 /** @typedef {{ ref: string, pull_request: number, commit: string, at: string, reasons: Reason[] }} Change */
 
 /**
- * A section with its own heading, or nothing if there are no reasons.
- * @param {{ repository: string }} props The repository's full name.
+ * Return a repository's recent changes that have reasons, newest first.
+ * @param {string | undefined} repository The repository's full name, once it is known.
  */
-export function NotStarted({ repository }) {
-  const { data, error } = useLiveQuery(withQuery("/v1/reasons", { repository }));
+export function useReasons(repository) {
+  const { data, error } = useLiveQuery(repository && withQuery("/v1/reasons", { repository }));
   /** @type {{ problem: string, changes: Change[] }} */
   const { problem, changes } = data?.repositories[0] ?? { problem: "", changes: [] };
+  return { problem, changes, error };
+}
+
+/**
+ * A section with its own heading, or nothing if there are no reasons.
+ * @param {ReturnType<typeof useReasons>} props
+ */
+export function NotStarted({ problem, changes, error }) {
   if (!error && !problem && !changes.length) return null;
   return html`<section aria-label="Not started">
     <h2>Not started</h2>

@@ -2,8 +2,8 @@
 
 const stripPlaceholder = (text) => text.replace(/ \((\.\.\.|approval gate)\)$/, "");
 
-/** Return whether a job is a placeholder for a matrix that cannot be expanded until its dependencies finish. */
-export const isUnexpanded = (job) => job.id === `${job.job} (...)`;
+/** Return whether a job is a placeholder for a whole job, which waits for its dependencies or its approval. */
+export const isUnexpanded = (job) => job.id !== job.job && stripPlaceholder(job.id) === job.job;
 
 /** Return the job with this ID, or else the placeholder that stands for it, or a job that has replaced this placeholder. */
 export function findJob(jobs, id) {
