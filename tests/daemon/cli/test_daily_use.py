@@ -273,3 +273,19 @@ def test_explain_in_an_unpolled_clone_ignores_other_repositories(clone: Clone, m
     with pytest.raises(NotFound) as error:
         explain_commit(cast(Client, client), "#12", NotFound("no such run"))
     assert "no machine polls this repository" in error.value.hint
+
+
+def test_watch_does_not_wait_for_a_removed_repository(clone: Clone, monkeypatch: pytest.MonkeyPatch) -> None:
+    clone.query("remote", "set-url", "origin", "git@example.org:acme/removed.git")
+    client = ScriptedClient([])
+    client.recent = [make_row("earlier", repository="example.org/acme/removed", head="1" * 40)]
+    monkeypatch.setattr(head_runs, "sleep", lambda _: pytest.fail("nothing can start"))
+    with pytest.raises(NotFound, match="no machine polls its repository"):
+        HeadRuns(cast(Client, client), clone).find((), None)
+
+
+def test_explain_names_a_run_by_its_number_and_kind(clone: Clone, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(clone.directory)
+    row = make_row("mine", head=clone.commit, status="success", workflow="CI", run_number=42, is_shadow=True)
+    [line] = explain_commit(cast(Client, ScriptedClient([row])), "HEAD", NotFound("no such run")).format_lines()
+    assert line.endswith("CI #42, shadow run (run mine, success)")

@@ -54,6 +54,12 @@ def _get_kind(row: RunRowDocument) -> str:
     return "shadow" if row.get("is_shadow") else "trial" if row.get("is_trial") else "run"
 
 
+def format_run_name(row: RunRowDocument) -> str:
+    """Return a name such as `CI #42` or `CI #42, shadow run`. An older daemon omits the number."""
+    number, kind = row.get("run_number"), _get_kind(row)
+    return row["workflow"] + (f" #{number}" if number else "") + ("" if kind == "run" else f", {kind} run")
+
+
 def describe_row(row: RunRowDocument) -> ListedRun:
     """Describe a run of the coterie. An older daemon omits the repository and the actor."""
     counts = row.get("shown_jobs") or row["jobs"]

@@ -81,7 +81,8 @@ class HeadRuns:
         if wait_s is not None:
             return self._wait(pushed, wait_s, is_patient=True)
         is_discovering = any(item.get("mode") == "discovered" for item in repositories)
-        may_be_polled = self._own or is_discovering or rows or self._clone.find_repositories(repositories, depth=1)
+        is_recorded = not _collect_names(repositories).isdisjoint(map(str.lower, self._own))
+        may_be_polled = is_recorded or is_discovering or rows or self._clone.find_repositories(repositories, depth=1)
         if not may_be_polled and self._clone.query("remote"):
             message = f"no run has started for commit {self._clone.commit[:7]}, because no machine polls its repository"
             raise NotFound(message, "run `coterie repository add`, and push again")

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.run_list import format_run_name
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.cli.runs.clone import find_clone, select_pushed_runs
 from coterie.cli.runs.list_filters import resolve_commit
@@ -25,8 +26,8 @@ class CommitExplanation(NamedTuple):
 
     def format_lines(self) -> Iterator[str]:
         for row in self.runs:
-            run = f"run {shorten_run_id(row['run'])}, {row['status']}"
-            yield flatten_line(f"started for {format_trigger(row)} in {row['repository']}: {row['workflow']} ({run})")
+            name, run = format_run_name(row), f"run {shorten_run_id(row['run'])}, {row['status']}"
+            yield flatten_line(f"started for {format_trigger(row)} in {row['repository']}: {name} ({run})")
         yield from format_reasons(self.repositories)
 
 

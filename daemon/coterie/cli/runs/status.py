@@ -180,14 +180,9 @@ def print_run(
     if run.get("rerun_of"):  # the requester did not cause the event
         event += ", rollback" if row and row.get("is_rollback") else ", rerun"
     status = format_status(get_run_conclusion(run)) + format_finality(run)
-    print_text(
-        wrap_to_terminal(
-            f"{status}  {colorize(run['workflow'], 'bold')}  {run['run']}",
-            2,
-        )
-    )
+    number = f" #{row['run_number']}" if row and row.get("run_number") else ""
+    print_text(wrap_to_terminal(f"{status}  {colorize(run['workflow'] + number, 'bold')}  {run['run']}", 2))
     details = f"{event}{submitter}, {format_age(run['submitted_at'])}{elapsed}"
-    details += ", final" if run.get("finality") == "final" else ""
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
     for line in filter(None, context):
         print_text(f"  {wrap_to_terminal(line, 2)}")

@@ -40,6 +40,7 @@ from coterie.cli.render.formatting import (
 from coterie.cli.render.insights import fetch_test_histories, format_tests
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.output import print_json, print_message, print_text
+from coterie.cli.render.run_list import format_run_name
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.runs.follow import (
     POLL_INTERVAL_S,
@@ -168,7 +169,7 @@ def _select_runs(
             if rows := head_runs.find({get_target_id(document) for _, document in running}, wait_s):
                 for row in head_runs.follow(rows):
                     place = "" if head_runs.is_own(row) else f" in {row['repository']}"
-                    print_message(flatten_line(f"{row['workflow']}: {format_trigger(row)}{place}"))
+                    print_message(flatten_line(f"{format_run_name(row)}: {format_trigger(row)}{place}"))
                     yield client, client.run(row["run"])
                 return
     yield _choose_active_run(running, as_json)

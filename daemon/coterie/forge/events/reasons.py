@@ -8,6 +8,7 @@ import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
+from math import inf
 from typing import Final
 
 from pydantic import TypeAdapter
@@ -22,6 +23,8 @@ from coterie_protocols.workflow.events.trigger_filters import DEFAULT_TYPES, get
 REASONS: Final = "reasons"
 """The subject of the topic."""
 RECORDS_MAX: Final = 20
+HELD_RECORDS_MAX: Final = 10
+"""The records of waiting pull requests that newer records do not replace."""
 RECORD_CHARS_MAX: Final = 4096
 REASON_CHARS_MAX: Final = 200
 ANY: Final = ""
@@ -139,14 +142,28 @@ def _read_slots(node: Node, repository_id: str) -> Mapping[str, ReasonRecord]:
     return {slot: item for slot, item in records.items() if item.time_ms < node.now().wall_ms + _FUTURE_MS_MAX}
 
 
+def _rank_slots(node: Node, repository_id: str) -> Mapping[str, ReasonRecord]:
+    """Return the records by slot, in the order of retention: those of waiting pull requests, and then the newest."""
+    slots = dict(sorted(_read_slots(node, repository_id).items(), key=lambda item: -item[1].time_ms))
+    held: dict[str, str] = {}
+    for slot, record in slots.items():
+        if len(held) < HELD_RECORDS_MAX and _is_still_held(node, repository_id, record):
+            held.setdefault(record.subject, slot)
+    return {slot: slots[slot] for slot in (*held.values(), *slots)}
+
+
 def read_records(node: Node, repository_id: str) -> list[ReasonRecord]:
     """Return the recent records, newest first, with only the latest in the forge's order for each commit."""
-    recent = sorted(_read_slots(node, repository_id).values(), key=lambda record: -record.time_ms)[:RECORDS_MAX]
+    recent = sorted([*_rank_slots(node, repository_id).values()][:RECORDS_MAX], key=lambda record: -record.time_ms)
     latest: dict[tuple[str, str], ReasonRecord] = {}
     for record in sorted(recent, key=lambda record: (record.position, record.time_ms)):
-        if not record.is_held or record.position == _get_position(node, repository_id, record.subject):
+        if not record.is_held or _is_still_held(node, repository_id, record):
             latest[record.subject, record.commit] = record
     return [record for record in recent if latest.get((record.subject, record.commit)) is record]
+
+
+def _is_still_held(node: Node, repository_id: str, record: ReasonRecord) -> bool:
+    return record.is_held and record.position == _get_position(node, repository_id, record.subject)
 
 
 def _get_position(node: Node, repository_id: str, subject: str) -> int:
@@ -157,14 +174,14 @@ def _get_position(node: Node, repository_id: str, subject: str) -> int:
 
 
 async def publish_record(node: Node, repository_id: str, record: ReasonRecord) -> None:
-    """Replace this machine's oldest record, unless the new one says nothing new. Raise UserError on failure."""
+    """Replace this machine's last-ranked record, unless the new one says nothing new. Raise UserError on failure."""
     while len(text := json.dumps(asdict(record), separators=(",", ":"))) > RECORD_CHARS_MAX and record.reasons[1:]:
         record = replace(record, reasons=(*record.reasons[:-2], (ANY, _OMITTED)))
     key = record.subject, record.commit
     known = next((item for item in read_records(node, repository_id) if (item.subject, item.commit) == key), None)
     is_new = replace(known, time_ms=record.time_ms) != record if known else bool(record.reasons)
     if is_new and len(text) <= RECORD_CHARS_MAX:
-        times = {slot: item.time_ms for slot, item in _read_slots(node, repository_id).items()}
-        slot = min((f"{number}/{node.me}" for number in range(RECORDS_MAX)), key=lambda slot: times.get(slot, -1))
+        ranks = {slot: rank for rank, slot in enumerate(_rank_slots(node, repository_id))}
+        slot = max((f"{number}/{node.me}" for number in range(RECORDS_MAX)), key=lambda slot: ranks.get(slot, inf))
         parts = enumerate(text[start : start + NOTE_CHARS_MAX] for start in range(0, len(text), NOTE_CHARS_MAX))
         await node.write_notes(build_topic(repository_id, REASONS), {f"{at:x}/{slot}": part for at, part in parts})

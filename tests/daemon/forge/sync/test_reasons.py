@@ -118,3 +118,20 @@ async def test_the_records_are_bounded_and_ordered(harness: RepositoryHarness) -
     assert len(read_notes(node, topic)) <= 2 + RECORDS_MAX + 15
     await publish_record(node, "id", ReasonRecord("refs/heads/a", "20", "", 4, 99, False, (("ci.yml", "stale"),)))
     assert {item.reasons for item in read_records(node, "id")} == {(("ci.yml", "no"),)}
+
+
+async def test_the_reason_of_a_waiting_pull_request_outlasts_newer_records(harness: RepositoryHarness) -> None:
+    async def publish(subject: str, time_ms: int) -> set[int]:
+        record = ReasonRecord(subject, str(time_ms), "", 0, time_ms, subject.startswith("pull/"), (("", "no"),))
+        await publish_record(harness.peer.node, "id", record)
+        return {item.time_ms for item in read_records(harness.peer.node, "id")}
+
+    await publish("pull/1", 1)
+    await publish("pull/1", 2)
+    for time_ms in range(100, 100 + RECORDS_MAX):
+        kept = await publish("refs/heads/a", time_ms)
+    assert kept == {2, *range(101, 100 + RECORDS_MAX)}
+    for time_ms in range(200, 200 + RECORDS_MAX):
+        await publish(f"pull/{time_ms}", time_ms)
+    await publish("refs/heads/a", 300)
+    assert {300, 301} <= await publish("refs/heads/a", 301)
