@@ -255,6 +255,9 @@ def check_isolation(isolation: IsolationView) -> CheckView:
             for stronger_level, reason in isolation.refused.items()
         ]
         return CheckView("isolation", "warn", "; ".join([isolation.level, *reasons]) + declined, isolation.remedy)
+    if isolation.loss:
+        loss = isolation.loss.removesuffix(UNTRUSTED_DECLINED)
+        return CheckView("isolation", "warn", f"{isolation.level}: {loss}{declined}", isolation.remedy)
     return CheckView("isolation", "ok", f"{isolation.level}: {isolation.meaning}")
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from coterie.app.install.paths import ServicePaths
 from coterie.client.calls.client import Client
+from coterie.cluster.health_checks import check_isolation
 from coterie.cluster.views import IsolationView, StatusView
 from coterie_protocols.errors import TryLater
 from support.cli_runner import Cli
@@ -72,3 +73,16 @@ def test_status_says_it_too(cli: Cli, fake_daemon: FakeDaemon) -> None:
     output = cli("status").out
     assert "no packages" in output
     assert "turn it on" in output
+
+
+def test_doctor_warns_about_a_loss_at_the_best_level() -> None:
+    check = check_isolation(replace(WEAKER, level="bwrap", refused={}))
+    assert (check.level, check.value, check.fix) == ("warn", "bwrap: no packages", "turn it on")
+
+
+def test_a_testnet_warns_once(cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_daemon.isolation = WEAKER
+    peer = Mock(socket=os.environ["COTERIE_SOCKET"], pid=os.getpid())
+    monkeypatch.setattr("coterie.app.testnet.lifecycle.start", lambda *_: Mock(peers=[peer, peer]))
+    monkeypatch.setattr("coterie.app.testnet.lifecycle.describe", lambda _: {})
+    assert cli("testnet", "up", "--json").err.count(WARNING) == 1

@@ -46,12 +46,15 @@ def testnet() -> None:
 def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lease_s: float | None) -> None:
     """Start the daemons, form a coterie, and wait until they are in sync."""
     from coterie.app.testnet import lifecycle, state
+    from coterie.cli.admin.detach import report_start
+    from coterie.client.calls.client import Client
 
     started = lifecycle.start(
         directory or state.get_default_dir(), peers, _build_overrides(slots, lease_s), print_message
     )
     _print_testnet(lifecycle.describe(started), as_json)
     first = started.peers[0]
+    report_start(Client(Path(first.socket)), first.pid)
     print_message(f"to use it: export COTERIE_SOCKET={first.socket}")
 
 

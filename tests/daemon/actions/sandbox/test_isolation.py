@@ -367,6 +367,7 @@ def test_what_an_ordinary_user_lacks_at_bwrap_is_reported(
     shortfalls = find_shortfalls(IsolationSettings("auto"), confinement, confinement)
     isolation = Isolation(confinement, requested="auto", shortfalls=shortfalls)
     assert (len(shortfalls), loss in isolation.loss, remedy in isolation.remedy) == (bool(loss), True, True)
+    assert bool(isolation.for_image().loss) == (not subordinate)
 
 
 @pytest.fixture
@@ -511,3 +512,9 @@ def test_home_is_hidden_for_a_user_without_a_passwd_entry(tmp_path: Path, monkey
     monkeypatch.setattr("os.geteuid", lambda: 2**31 - 9)
     monkeypatch.setenv("HOME", str(tmp_path))
     assert str(tmp_path) in build_confinement(IsolationSettings(), tmp_path, "").hidden
+
+
+def test_the_lack_of_overlays_is_reported() -> None:
+    working = Confinement("bwrap", slirp_program="slirp4netns", subordinate=(100_000, 100_000, 65_536))
+    [(loss, remedy)] = find_shortfalls(IsolationSettings("auto"), working, Confinement(overlay_dirs=("/usr",))).items()
+    assert ("cannot install packages" in loss, "data directory" in remedy) == (True, True)

@@ -66,3 +66,12 @@ def test_unwritable_directory_caches_nothing(tmp_path: Path) -> None:
     cache = ProbeCache(tmp_path / "missing" / "trial")
     cache.save(BEST)
     assert not cache.take(BEST)
+
+
+async def test_a_feature_that_was_installed_later_is_probed(
+    cache: ProbeCache, probed_levels: list[str], tmp_path: Path
+) -> None:
+    cache.save((await find_auto_isolation(cache, tmp_path)).confinement)
+    better = Confinement(slirp_program="slirp4netns", divert_program="nft")
+    isolation = await find_isolation(IsolationSettings("auto"), better, Supervisors("test"), tmp_path, cache)
+    assert (isolation.confinement.slirp_program, probed_levels) == ("slirp4netns", ["bwrap", "bwrap"])

@@ -14,7 +14,16 @@ from coterie.actions.sandbox.isolation.rootless_overlay import update_skeleton
 from coterie.actions.sandbox.processes import namespaces
 from coterie.actions.sandbox.processes.namespaces import enter_sandbox
 from coterie.actions.sandbox.processes.split_overlays import COPIED_BYTES_MAX
-from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNS, LIBC, MS_PRIVATE, MS_REC, mount, unshare
+from coterie.actions.sandbox.processes.system_calls import (
+    CLONE_NEWNS,
+    LIBC,
+    MS_PRIVATE,
+    MS_REC,
+    attach_tree,
+    clone_tree,
+    mount,
+    unshare,
+)
 
 NOBODY = 65534
 PR_SET_DUMPABLE = 4
@@ -62,7 +71,10 @@ def run_as_nobody(
             if mount_point is not None:
                 unshare(CLONE_NEWNS)
                 mount("", "/", MS_REC | MS_PRIVATE)
-                mount(kind, str(mount_point), 0)
+                if mount_point.is_file():
+                    attach_tree(clone_tree(str(mount_point)), str(mount_point))
+                else:
+                    mount(kind, str(mount_point), 0)
                 pytest.MonkeyPatch().setattr(namespaces, "PRIVATE_DIRS", ())  # they would hide `machine`
             os.setgroups([])
             os.setresgid(NOBODY, NOBODY, NOBODY)
@@ -230,3 +242,11 @@ def test_an_update_excludes_others_and_counts_only_if_complete(tmp_path: Path, m
             update_skeleton(skeleton, (str(system_dir),))
     update_skeleton(skeleton, (str(system_dir),))
     assert Path(f"{skeleton}{system_dir}/bin").is_dir()
+
+
+@as_root
+def test_a_mounted_file_is_writable_as_a_copy(machine: Path) -> None:
+    """Docker and Kubernetes mount /etc/hosts."""
+    hosts = machine / "etc/hosts"
+    assert run_as_nobody(machine, f"echo new >>{hosts}; cat {hosts}", mount_point=hosts) == "old hosts\nnew\n"
+    assert hosts.read_text() == "old hosts\n"

@@ -22,7 +22,7 @@ from coterie.actions.sandbox.isolation.toolchains import (
     find_toolchains,
     get_user_homes,
     remove_coterie_venv,
-    resolve_home_symlinks,
+    resolve_hidden_symlinks,
 )
 from coterie.actions.sandbox.workspace import Workspace
 
@@ -55,7 +55,7 @@ def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
     env = {name: value for name, value in host_env.items() if name not in _LOCALE_VARIABLES}
     if "PATH" in env:
         path = append_toolchain_bins(remove_coterie_venv(env["PATH"], sys.prefix, sys.base_prefix), homes)
-        path = resolve_home_symlinks(path, homes)
+        path = resolve_hidden_symlinks(path, homes)
         env["PATH"] = ":".join((path, *(directory for directory in _SBIN_DIRS if directory not in path.split(":"))))
     return {**env, **build_toolchain_variables(homes), "LANG": "C.UTF-8", "TZ": "UTC"}
 

@@ -110,7 +110,7 @@ class JobLauncher:
             requested = f"; requested by {names}" if names else ""
             log.handle_line(f"Authority: {authority.describe()}; {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
-        isolation = await complete_isolation(isolation, settings, online)
+        isolation = await complete_isolation(isolation.for_image() if request.image else isolation, settings, online)
         is_strict = isolation.confinement.is_strict
         log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
         if notice := explain_architecture(request.job.labels):

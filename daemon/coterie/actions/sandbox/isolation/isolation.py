@@ -15,7 +15,13 @@ import coterie
 import coterie_protocols
 from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.actions.sandbox.isolation.host_homes import find_host_homes
-from coterie.actions.sandbox.isolation.remedies import FALLBACK_HINT, TUN_HINT, format_ids_remedy, format_slirp_hint
+from coterie.actions.sandbox.isolation.remedies import (
+    FALLBACK_HINT,
+    OVERLAY_HINT,
+    TUN_HINT,
+    format_ids_remedy,
+    format_slirp_hint,
+)
 from coterie.actions.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
 from coterie.actions.sandbox.processes.image_root import ImageLayout
@@ -56,6 +62,7 @@ DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
 _PASSWD_FILE: Final = Path("/etc/passwd")
 _STATE_DIR: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
+_NEEDS_IMAGE: Final = "jobs cannot install packages, except in an image"
 RESTART_ADVICE: Final = "; then restart the daemon"
 
 
@@ -268,6 +275,10 @@ class Isolation:
         """The runner labels that this level lets a peer offer."""
         return (OFFLINE_LABEL,) if self.level == "bwrap" else ()
 
+    def for_image(self) -> "Isolation":
+        """Return the isolation without the shortfall that an image removes."""
+        return replace(self, shortfalls={loss: fix for loss, fix in self.shortfalls.items() if loss != _NEEDS_IMAGE})
+
     def _list_hidden(self) -> tuple[str, ...]:
         return tuple(filter(os.path.isdir, self.confinement.hidden))  # some may have been created since startup
 
@@ -402,8 +413,10 @@ def find_shortfalls(settings: IsolationSettings, confinement: Confinement, wante
     # Root's jobs keep the machine's IDs on its network, which is either chosen or already listed.
     if not confinement.subordinate and (os.geteuid() != 0 or confinement.slirp_program):
         shortfalls["jobs have no container engine of their own, and cannot act as other users"] = format_ids_remedy()
-    if os.geteuid() != 0 and not DPKG_STATUS.exists():
-        shortfalls["jobs cannot install packages, except in an image"] = "run `coterie image set ubuntu-latest`"
+    if wanted.overlay_dirs and not confinement.overlay_dirs:
+        shortfalls["jobs cannot install packages, because overlay mounts do not work here"] = OVERLAY_HINT
+    elif os.geteuid() != 0 and not DPKG_STATUS.exists():
+        shortfalls[_NEEDS_IMAGE] = "unless the coterie has an image, run `coterie image set ubuntu-latest`"
     return shortfalls
 
 

@@ -38,7 +38,8 @@ from coterie.system.disk import translate_disk_errors
 
 _FEATURES: Final = ("overlays", "network", "users")
 """The optional features of `bwrap`, the most important first."""
-_PROBE_COMMAND: Final = ("/bin/sh", "-c", 'touch here && ! cat "$0" 2>/dev/null')
+_PROBE_COMMAND: Final = ("/bin/sh", "-c", ': >here && ! (: <"$0") 2>/dev/null')
+"""It uses only the shell, because NixOS has no other programs at the usual paths."""
 
 
 async def find_isolation(

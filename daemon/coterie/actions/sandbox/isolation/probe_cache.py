@@ -27,16 +27,20 @@ class ProbeCache:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._saved: Confinement | None = None
+        self._best: Confinement | None = None
 
     def take(self, *candidates: Confinement) -> Confinement | None:
-        """Remove the cache entry, and return the candidate that it confirms for the current system state."""
-        self._saved = None
+        """Remove the cache entry, and return the candidate that it confirms for the current system state.
+
+        The first candidate is the best. If that has changed, as after installing a program, no weaker one is confirmed.
+        """
+        self._saved, self._best = None, candidates[0]
         try:
             fingerprint = self._path.read_text(encoding="utf-8")
             self._path.unlink()
         except (OSError, ValueError):
             return None
-        return next((candidate for candidate in candidates if fingerprint == _build_fingerprint(candidate)), None)
+        return next((item for item in candidates if fingerprint == _build_fingerprint(item, candidates[0])), None)
 
     def save(self, confinement: Confinement) -> None:
         """Record that a job has run with `confinement`."""
@@ -44,15 +48,15 @@ class ProbeCache:
             return
         self._saved = confinement
         with suppress(OSError):
-            self._path.write_text(_build_fingerprint(confinement), encoding="utf-8")
+            self._path.write_text(_build_fingerprint(confinement, self._best or confinement), encoding="utf-8")
 
 
-def _build_fingerprint(confinement: Confinement) -> str:
+def _build_fingerprint(confinement: Confinement, best: Confinement) -> str:
     files = (_BOOT_ID_FILE, _LSM_PROFILE_FILE, *(f"/proc/sys/{sysctl}" for sysctl in NAMESPACE_SYSCTLS))
     status = [line for line in _read("/proc/self/status").splitlines() if line.startswith(_STATUS_FIELDS)]
     namespaces = [os.readlink(f"/proc/self/ns/{name}") for name in _NAMESPACES]
     program = (sys.version, os.stat(sandbox_module.__file__).st_ctime_ns)
-    return ascii((confinement, program, namespaces, status, [_read(file) for file in files]))
+    return ascii((confinement, best, program, namespaces, status, [_read(file) for file in files]))
 
 
 def _read(file: str) -> str:

@@ -15,6 +15,7 @@ _SYSCTLS: Final = (
 """Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
 NAMESPACE_SYSCTLS: Final = ("kernel/apparmor_restrict_unprivileged_userns", *(name for name, _, _ in _SYSCTLS))
 TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the system service: sudo coterie service install)"
+OVERLAY_HINT: Final = "use Linux 5.11 or later with the data directory on a file system such as ext4, XFS or Btrfs"
 FALLBACK_HINT: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
 
 

@@ -20,6 +20,7 @@ import trio
 
 from coterie.actions.sandbox.isolation.isolation import DPKG_STATUS, Isolation
 from coterie.actions.sandbox.isolation.probe import probe_isolation
+from coterie.actions.sandbox.isolation.remedies import OVERLAY_HINT
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.system.locations import get_default_data_dir
 
@@ -45,7 +46,6 @@ _FORMAT_VERSION: Final = "2"
 _SHADOW_FILES: Final = (("passwd", "shadow", "*:1:0:99999:7:::"), ("group", "gshadow", "*::"))
 """For users and groups: the account file, its shadow file, and the shadow entry for an account with no password."""
 _OPAQUE_XATTR: Final = "user.overlay.opaque"
-_REQUIREMENTS: Final = "use Linux 5.11 or later with the data directory on a file system such as ext4, XFS or Btrfs"
 PROGRESS_INTERVAL_S: Final = 5.0
 
 
@@ -56,7 +56,7 @@ class RootlessOverlay:
         self._directory = get_default_data_dir() / "machine"
         self._lock = trio.Lock()
         self._is_usable: bool | None = None
-        self._remedy = f"{_REQUIREMENTS} (overlay mounts do not work here)"
+        self._remedy = f"{OVERLAY_HINT} (overlay mounts do not work here)"
 
     @property
     def remedy(self) -> str:
@@ -104,7 +104,7 @@ class RootlessOverlay:
             return False
         if (reason := await probe_isolation(isolation, supervisors, work_dir)) is not None:
             write(f"Steps cannot install system packages, because overlay mounts do not work here: {reason}")
-            self._remedy = f"{_REQUIREMENTS} (overlay mounts do not work here: {reason})"
+            self._remedy = f"{OVERLAY_HINT} (overlay mounts do not work here: {reason})"
         return reason is None
 
 

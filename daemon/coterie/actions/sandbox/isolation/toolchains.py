@@ -147,10 +147,10 @@ def append_toolchain_bins(path: str, homes: Iterable[str], environ: Mapping[str,
     return ":".join(directories)
 
 
-def resolve_home_symlinks(path: str, homes: Iterable[str]) -> str:
-    """Return the search path with symlinks under home directories resolved, because jobs cannot see those symlinks."""
-    home_prefixes = tuple(f"{home}/" for home in homes)
-    return ":".join(os.path.realpath(entry) if entry.startswith(home_prefixes) else entry for entry in path.split(":"))
+def resolve_hidden_symlinks(path: str, homes: Iterable[str]) -> str:
+    """Return the search path with the symlinks in home directories and /run resolved, because jobs cannot see them."""
+    prefixes = tuple(f"{directory}/" for directory in (*homes, "/run"))
+    return ":".join(os.path.realpath(entry) if entry.startswith(prefixes) else entry for entry in path.split(":"))
 
 
 def find_installation_root(directory: str) -> str:

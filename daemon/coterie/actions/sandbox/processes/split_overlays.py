@@ -59,8 +59,11 @@ def _copy_parent(path: str, copy: str, skeleton_dir: str, trees: dict[str, int],
     remaining = COPIED_BYTES_MAX
     for size, entry in sorted(((_get_size(entry), entry) for entry in os.scandir(path)), key=lambda pair: pair[0]):
         target = f"{copy}/{entry.name}"
-        source = skeleton_dir + entry.path if os.path.isfile(skeleton_dir + entry.path) else entry.path
-        is_plain_file = entry.is_file(follow_symlinks=False) and entry.path not in mount_points
+        # The skeleton and the directory entry may describe a file that a mount has covered since.
+        is_mounted = entry.path in mount_points
+        has_copy = not is_mounted and os.path.isfile(skeleton_dir + entry.path)
+        source = skeleton_dir + entry.path if has_copy else entry.path
+        is_plain_file = entry.is_file(follow_symlinks=False) and (not is_mounted or size > 0)
         try:
             if entry.is_symlink():
                 os.symlink(os.readlink(entry.path), target)
