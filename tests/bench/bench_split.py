@@ -18,7 +18,7 @@ from dataclasses import replace
 from itertools import cycle
 from pathlib import Path
 from statistics import fmean
-from typing import Final
+from typing import Final, NamedTuple
 from unittest.mock import patch
 from xml.etree import ElementTree
 
@@ -31,6 +31,7 @@ from bench.figures import Effort, Figure, main
 from bench.testnets import make_client, testnet, wait_until, wait_until_finished
 from coterie.app.testnet import lifecycle
 from coterie.app.testnet.processes import start_daemon
+from coterie.cli.render.formatting import seconds_between
 from coterie.client.calls.client import GIT_TIMEOUT_S
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.stimuli import TaskResult
@@ -55,6 +56,17 @@ SPEEDUP_MIN: Final = 1.7
 TIMES_BEST_MAX: Final = 1.15
 
 
+class Timing(NamedTuple):
+    """The time from a push to its green run, and that of each shard's pytest process."""
+
+    total_s: float
+    pytest_s: list[float]
+
+    def format(self, *shards: Mapping[tuple[str, str], tuple[str, float]]) -> str:
+        tests = " and ".join(f"{sum(seconds for _, seconds in shard.values()):.1f}" for shard in shards)
+        return f"{self.total_s:.1f} s; pytest {' and '.join(f'{s:.1f}' for s in self.pytest_s)}; its tests {tests}"
+
+
 def run_pip(*arguments: str) -> None:
     subprocess.run([sys.executable, "-m", "pip", *arguments, "--quiet", "--no-deps"], check=True, stdout=sys.stderr)
 
@@ -67,8 +79,8 @@ def download_project(folder: Path) -> dict[str, bytes]:
 
 
 @contextmanager
-def serve_project(folder: Path, files: Mapping[str, bytes], tests: str) -> Generator[Callable[[int, str], float]]:
-    """Yield a function that pushes a workflow with some shards and arguments, and returns the seconds until green."""
+def serve_project(folder: Path, files: Mapping[str, bytes], tests: str) -> Generator[Callable[[int, str], Timing]]:
+    """Yield a function that pushes a workflow with some shards and arguments, and waits until it is green."""
     allowed, forge = os.sched_getaffinity(0), FakeForge()
     cores = cycle(sorted(allowed))
 
@@ -89,12 +101,12 @@ def serve_project(folder: Path, files: Mapping[str, bytes], tests: str) -> Gener
         forge.state.push("acme/app", files)
         client.post("/v1/repositories/add", {"location": f"{forge.url}/acme/app"}, timeout_s=GIT_TIMEOUT_S)
 
-        def time_push(shards: int, arguments: str) -> float:
+        def time_push(shards: int, arguments: str) -> Timing:
             env = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(folder / "plugins")}
             test = {"run": f"{sys.executable} -m pytest -q --junitxml=junit.xml {tests} {arguments}", "env": env}
             steps = [
                 {"uses": "actions/checkout@v5"},
-                test,
+                {"name": "pytest", **test},
                 {"run": f"cp junit.xml {folder}/${{{{ matrix.shard }}}}.xml"},
             ]
             job = {"runs-on": "linux", "strategy": {"matrix": {"shard": [*range(1, shards + 1)]}}, "steps": steps}
@@ -105,7 +117,9 @@ def serve_project(folder: Path, files: Mapping[str, bytes], tests: str) -> Gener
             run = wait_until_finished(client, client.runs(1)["runs"][0]["run"], RUN_S_MAX, look_s=0.25)
             if run["status"] != "success" or len({job["peer"] for job in run["jobs"]}) != shards:
                 raise RuntimeError(f"the run failed, or did not use {shards} machines: {run}")
-            return time.monotonic() - start_s
+            total_s, jobs = time.monotonic() - start_s, client.run_steps(run["run"])["jobs"]
+            ran = [step for job in jobs for step in job["steps"] if step["name"] == "pytest"]
+            return Timing(total_s, [seconds_between(step["started_at"], step["ended_at"]) for step in ran])
 
         yield time_push
 
@@ -177,22 +191,22 @@ def measure(effort: Effort) -> Iterator[Figure]:
         run_pip("install", f"--target={folder}/plugins", BASELINE)
         with serve_project(folder, files, package) as time_push:
             time_push(2, "--version && touch junit.xml")  # both machines get the files, and run no test
-            alone_s = time_push(1, BY_DURATION)
+            alone = time_push(1, BY_DURATION)
             tests = read_tests(files, folder / "1.xml")
-            yield Figure(what=f"{PROJECT} on one member", value=alone_s, unit="s", note=f"{len(tests):,} tests")
+            note = f"{len(tests):,} tests in {alone.format(tests)}"
+            yield Figure(what=f"{PROJECT} on one member", value=alone.total_s, unit="s", note=note)
             for what, arguments in (("by duration", BY_DURATION), ("by count", BY_COUNT)):
-                seconds = time_push(2, arguments)
+                timing = time_push(2, arguments)
                 shards = [read_tests(files, folder / f"{shard}.xml") for shard in (1, 2)]
                 if (shards[0] | shards[1]).keys() != tests.keys():
                     raise RuntimeError(f"splitting {what} lost tests")
                 yield Figure(
                     what=f"speedup on two members, {what}",
-                    value=alone_s / seconds,
+                    value=alone.total_s / timing.total_s,
                     unit="times",
                     better="more",
                     goal=SPEEDUP_MIN if arguments == BY_DURATION and effort is not Effort.QUICK else None,
-                    note=f"{alone_s / seconds:.2f}; {seconds:.1f} s, of which the tests took "
-                    + " and ".join(f"{sum(s for _, s in shard.values()):.1f}" for shard in shards),
+                    note=f"{alone.total_s / timing.total_s:.2f}; {timing.format(*shards)}",
                 )
     yield from measure_simulated(list(tests.values()))
 
