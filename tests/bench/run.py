@@ -78,6 +78,7 @@ BENCHES: Final = {
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
 TIMEOUT_FACTORS: Final = {
     "replay": 30,
+    "organization": 10,
     "split": 5,
     "warm": 3,
     "back_to_back": 2,
