@@ -80,6 +80,7 @@ TIMEOUT_FACTORS: Final = {
     "replay": 30,
     "organization": 10,
     "split": 5,
+    "page": 4,
     "warm": 3,
     "back_to_back": 2,
     "traffic": 4,
