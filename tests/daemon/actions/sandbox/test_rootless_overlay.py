@@ -2,6 +2,8 @@
 
 import fcntl
 import os
+import shutil
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -55,13 +57,27 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield top
 
 
+@pytest.fixture
+def zombie() -> Iterator[None]:
+    """A process whose `net` directory in /proc passes the permission check, but cannot be listed."""
+    with subprocess.Popen(["true"]) as process:
+        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        yield
+
+
 def run_as_nobody(
-    machine: Path, script: str, mount_point: Path | None = None, skeleton: str = "own/machine", kind: str = "tmpfs"
+    machine: Path,
+    script: str,
+    mount_point: Path | None = None,
+    skeleton: str = "own/machine",
+    kind: str = "tmpfs",
+    source: str = "",
 ) -> str:
     """Run a script as `nobody` in a sandbox with overlays on that user's skeleton, and return its output.
 
     `skeleton` is relative to `machine`.
     With a `mount_point`, a file system is mounted there first, and the overlays are treated as system directories.
+    If it is a file, then `source` or the file itself is mounted there.
     """
     read_end, write_end = os.pipe()
     pid = os.fork()
@@ -72,7 +88,10 @@ def run_as_nobody(
                 unshare(CLONE_NEWNS)
                 mount("", "/", MS_REC | MS_PRIVATE)
                 if mount_point.is_file():
-                    attach_tree(clone_tree(str(mount_point)), str(mount_point))
+                    attach_tree(clone_tree(source or str(mount_point)), str(mount_point))
+                elif kind == "rbind":  # what `mount --rbind /proc` gives a chroot
+                    mount("proc", str(mount_point), 0)
+                    mount("tmpfs", f"{mount_point}/sys/fs", 0)
                 else:
                     mount(kind, str(mount_point), 0)
                 pytest.MonkeyPatch().setattr(namespaces, "PRIVATE_DIRS", ())  # they would hide `machine`
@@ -189,7 +208,8 @@ def test_a_mount_that_appears_just_before_the_job_starts_gets_its_own_overlay(ma
 
 
 @as_root
-@pytest.mark.parametrize("kind", ["tmpfs", "proc"])  # the second cannot be the layer of an overlay
+@pytest.mark.usefixtures("zombie")
+@pytest.mark.parametrize("kind", ["tmpfs", "proc", "rbind"])  # /proc cannot be the layer of an overlay
 def test_the_parents_of_a_mount_are_writable(machine: Path, kind: str) -> None:
     (drivers := machine / "usr/lib/wsl/drivers").mkdir(parents=True)
     (machine / "usr/lib/os-release").write_text("old\n")
@@ -250,3 +270,30 @@ def test_a_mounted_file_is_writable_as_a_copy(machine: Path) -> None:
     hosts = machine / "etc/hosts"
     assert run_as_nobody(machine, f"echo new >>{hosts}; cat {hosts}", mount_point=hosts) == "old hosts\nnew\n"
     assert hosts.read_text() == "old hosts\n"
+
+
+@as_root
+def test_a_file_that_cannot_be_read_does_not_stop_the_job(machine: Path) -> None:
+    """The speed of the loopback interface can be opened but not read, like a file on a broken network mount."""
+    script = f"cd {machine}/etc; echo new >added; cat added hosts || true"
+    output = run_as_nobody(machine, script, mount_point=machine / "etc/hosts", source="/sys/class/net/lo/speed")
+    assert output == "new\n"
+
+
+def test_a_failure_to_write_the_skeleton_is_reported(machine: Path) -> None:
+    skeleton = machine / "own/machine"
+    (copy := Path(f"{skeleton}{machine}/etc/hosts")).mkdir(parents=True)
+    with pytest.raises(IsADirectoryError, match=str(copy)):
+        update_skeleton(skeleton, (f"{machine}/etc",))
+
+
+@as_root
+def test_an_update_follows_changed_permissions(machine: Path) -> None:
+    script = f"cd {machine}; cat etc/hosts; ls usr/bin"
+    (machine / "usr/bin").chmod(0o700)
+    assert run_as_nobody(machine, script) == "old hosts\n"
+    (machine / "usr/bin").chmod(0o755)
+    (machine / "etc/hosts").chmod(0o600)
+    for layer in (machine / "layers").iterdir():
+        shutil.rmtree(layer)
+    assert run_as_nobody(machine, script) == "tool\n"

@@ -8,7 +8,6 @@ directories without extra privileges. The skeleton is created before the first j
 
 import fcntl
 import os
-import shutil
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,6 +21,7 @@ from coterie.actions.sandbox.isolation.isolation import DPKG_STATUS, Isolation
 from coterie.actions.sandbox.isolation.probe import probe_isolation
 from coterie.actions.sandbox.isolation.remedies import OVERLAY_HINT
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
+from coterie.actions.sandbox.processes.host_files import copy_file, list_directory, read_file
 from coterie.system.locations import get_default_data_dir
 
 _SYSTEM_DIRS: Final = ("/usr", "/etc", "/opt", "/var")
@@ -119,8 +119,8 @@ async def _report_progress(write: Callable[[str], None]) -> None:
 
 
 def _compute_stamp() -> str:
-    files = (Path(_CONFIG_DIR, name) for name in _WATCHED_SETTINGS)
-    checksums = [zlib.crc32(file.read_bytes()) for file in files if os.access(file, os.R_OK)]
+    files = (read_file(f"{_CONFIG_DIR}/{name}") for name in _WATCHED_SETTINGS)
+    checksums = [zlib.crc32(content) for content, _ in filter(None, files)]
     return f"{DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION} {checksums}"
 
 
@@ -170,26 +170,21 @@ def _copy_skeleton(directory: str, skeleton_dir: Path) -> None:
     target = f"{skeleton_dir}{directory}"
     with suppress(FileExistsError):
         os.mkdir(target)
-    if directory == str(skeleton_dir.parent) or not os.access(directory, os.R_OK | os.X_OK):
+    suffixes = _get_copied_suffixes(directory)
+    if directory == str(skeleton_dir.parent) or (entries := list_directory(directory)) is None:
         os.setxattr(target, _OPAQUE_XATTR, b"y")
         return
+    if _OPAQUE_XATTR in os.listxattr(target):
+        os.removexattr(target, _OPAQUE_XATTR)  # it was unreadable at the previous update
     if directory in _SHALLOW_DIRS:
         return
-    suffixes = _get_copied_suffixes(directory)
-    for entry in os.scandir(directory):
-        with suppress(FileNotFoundError):  # other programs keep removing files, especially in /var
-            if entry.is_dir(follow_symlinks=False):
-                _copy_skeleton(entry.path, skeleton_dir)
-            elif suffixes and entry.name.endswith(suffixes) and entry.is_file(follow_symlinks=False):
-                _copy_file(entry.path, f"{skeleton_dir}{entry.path}")
-
-
-def _copy_file(path: str, copy: str) -> None:
-    mode = os.stat(path).st_mode
-    Path(copy).touch()
-    with suppress(PermissionError):  # the file then appears empty to jobs
-        shutil.copyfile(path, copy)
-        os.chmod(copy, mode & 0o777 | 0o600)
+    for entry in entries:
+        if entry.is_dir(follow_symlinks=False):
+            _copy_skeleton(entry.path, skeleton_dir)
+        elif entry.name.endswith(suffixes) and entry.is_file(follow_symlinks=False):
+            copy = f"{skeleton_dir}{entry.path}"
+            if not copy_file(entry.path, copy) and os.path.exists(entry.path):
+                Path(copy).write_bytes(b"")
 
 
 def _get_copied_suffixes(directory: str) -> tuple[str, ...]:

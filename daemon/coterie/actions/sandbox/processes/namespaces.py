@@ -17,6 +17,7 @@ import struct
 from collections.abc import Callable
 
 from coterie.actions.sandbox.network.private_network import PrivateNetwork, build_resolv_conf
+from coterie.actions.sandbox.processes.host_files import list_directory
 from coterie.actions.sandbox.processes.image_root import ImageLayout, enter_image
 from coterie.actions.sandbox.processes.landlock import scope_abstract_sockets
 from coterie.actions.sandbox.processes.masking import Masks
@@ -279,8 +280,8 @@ def _build_mounts(
 def _open_spare_disk(tree: int) -> None:
     """Let the job add entries to /mnt, in the empty `tree`. What it sees of the machine's entries does not change."""
     path = _SPARE_DISK_DIR
-    is_read_only = os.access(path, os.R_OK | os.X_OK) and not os.access(path, os.W_OK)
-    if is_read_only and not os.path.islink(path) and len(entries := list(os.scandir(path))) <= _SPARE_DISK_ENTRIES_MAX:
+    entries = None if os.access(path, os.W_OK) or os.path.islink(path) else list_directory(path)
+    if entries is not None and len(entries) <= _SPARE_DISK_ENTRIES_MAX:
         _make_extensible(path, entries, tree)
     os.close(tree)
 

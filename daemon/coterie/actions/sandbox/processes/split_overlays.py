@@ -9,6 +9,7 @@ This module may only import the standard library; see supervisor.py.
 import os
 import stat
 
+from coterie.actions.sandbox.processes.host_files import copy_file, list_directory
 from coterie.actions.sandbox.processes.overlayfs import create_overlay, list_mount_points
 from coterie.actions.sandbox.processes.system_calls import attach_tree, clone_tree, detach_mount, make_read_only
 
@@ -34,9 +35,9 @@ def create_split_overlays(
             continue
         if not any(point.startswith(f"{directory}/") for point in mount_points):
             leaves.add(directory)
-        elif directory not in hidden and os.access(directory, os.R_OK | os.X_OK):
+        elif directory not in hidden and (entries := list_directory(directory)) is not None:
             parents.add(directory)
-            pending += [entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)]
+            pending += [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     trees: dict[str, int] = {}
     for number, path in enumerate(sorted(leaves)):
         try:
@@ -57,8 +58,8 @@ def _copy_parent(path: str, copy: str, skeleton_dir: str, trees: dict[str, int],
     attach_tree(staging := clone_tree(copy), copy)
     os.close(staging)
     remaining = COPIED_BYTES_MAX
-    for size, entry in sorted(((_get_size(entry), entry) for entry in os.scandir(path)), key=lambda pair: pair[0]):
-        target = f"{copy}/{entry.name}"
+    for entry in sorted(list_directory(path) or (), key=_get_size):
+        target, size = f"{copy}/{entry.name}", _get_size(entry)
         # The skeleton and the directory entry may describe a file that a mount has covered since.
         is_mounted = entry.path in mount_points
         has_copy = not is_mounted and os.path.isfile(skeleton_dir + entry.path)
@@ -69,8 +70,7 @@ def _copy_parent(path: str, copy: str, skeleton_dir: str, trees: dict[str, int],
                 os.symlink(os.readlink(entry.path), target)
             elif entry.path in trees:
                 os.mkdir(target)
-            elif is_plain_file and size <= remaining and os.access(source, os.R_OK):
-                _copy_file(source, target)
+            elif is_plain_file and size <= remaining and copy_file(source, target):
                 remaining -= size
             else:
                 _mount_read_only(entry, target)
@@ -86,12 +86,6 @@ def _get_size(entry: os.DirEntry[str]) -> int:
         return entry.stat(follow_symlinks=False).st_size if entry.is_file(follow_symlinks=False) else 0
     except OSError:
         return 0
-
-
-def _copy_file(source: str, target: str) -> None:
-    with open(source, "rb") as original, open(target, "wb") as file:
-        file.write(original.read())
-        os.fchmod(file.fileno(), os.fstat(original.fileno()).st_mode & 0o777 | 0o600)
 
 
 def _mount_read_only(entry: os.DirEntry[str], target: str) -> None:
