@@ -42,8 +42,8 @@ def expect_no_warning(output: str) -> None:
 
 
 def install_suggested_packages(guest: Guest, output: str) -> None:
-    for command in re.findall(r"fix: (apt install [\w -]+)", output):
-        guest.run(f"sudo {command}")
+    for command in re.findall(r"fix: (sudo apt install [\w -]+)", output):
+        guest.run(command)
 
 
 def check_workflow(guest: Guest, command: str, profile: str = "unconfined") -> None:

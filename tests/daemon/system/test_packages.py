@@ -7,7 +7,7 @@ import pytest
 
 import coterie
 import coterie_protocols
-from coterie.system.packages import format_package_command
+from coterie.system.packages import format_package_command, format_package_suggestion
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,22 @@ def test_the_command_suits_the_distribution(
     monkeypatch: pytest.MonkeyPatch, release: dict[str, str], expected: str
 ) -> None:
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: release)
+    monkeypatch.setattr("os.geteuid", lambda: 0)
     assert format_package_command("podman", "uidmap") == expected
+
+
+@pytest.mark.parametrize(
+    ("family", "expected"),
+    [
+        ("debian", "sudo apt install jq"),
+        ("fedora", "sudo dnf install jq (the name may differ here)"),
+        ("nixos", "add to environment.systemPackages: jq (the name may differ here)"),
+    ],
+)
+def test_an_ordinary_user_can_paste_the_command(monkeypatch: pytest.MonkeyPatch, family: str, expected: str) -> None:
+    monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": family})
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    assert format_package_suggestion("jq") == expected
 
 
 def test_no_other_module_assumes_apt() -> None:

@@ -11,6 +11,7 @@ from coterie.actions.runner.built_in.docker_build import DEFAULT_CONTEXT
 from coterie.actions.runner.containers.engine import SlowEngine
 from coterie.actions.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
 from coterie.actions.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
+from coterie.actions.sandbox.isolation.remedies import format_ids_remedy
 from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
 from coterie.features.prediction.engine_limits import find_engine_limits, needs_buildkit
@@ -19,7 +20,7 @@ from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_published_ports
-from coterie.system.packages import format_package_command, format_package_suggestion
+from coterie.system.packages import format_package_suggestion
 
 _SETUP_ACTIONS: Final = {
     **dict.fromkeys(("python", "python3", "pip", "pip3"), ("python", "uv", "conda", "mamba", "venv")),
@@ -224,8 +225,7 @@ class StepInspector:
             problem = f"sudo {call.program} cannot change the machine from the sandbox"
             yield Obstacle("sandbox", problem, fix, is_conditional=call.program == "swapoff")  # there may be no swap
         elif call.user != "root" and "$" not in call.user and not machine.can_switch_users:
-            fix = f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5))"
-            yield Obstacle("sandbox", f"sudo cannot switch to the user {call.user}", fix)
+            yield Obstacle("sandbox", f"sudo cannot switch to the user {call.user}", format_ids_remedy())
         elif any(map(_SYSTEM_PATH.search, call.arguments)) and machine.root_remedy:
             yield Obstacle("sandbox", "sudo cannot change system files", machine.root_remedy, is_conditional=True)
 

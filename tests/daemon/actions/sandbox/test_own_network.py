@@ -342,7 +342,7 @@ async def test_walled_declines_jobs_without_the_network_helper(tmp_path: Path, m
     async with make_harness(tmp_path, "walled").jobs.prepare() as isolation:
         assert not isolation.accepts_jobs
         assert "`job_network: own` requires slirp4netns, which is not installed" in isolation.problem
-        assert isolation.remedy.startswith("apt install slirp4netns; then restart the daemon")
+        assert isolation.remedy.removeprefix("sudo ").startswith("apt install slirp4netns; then restart the daemon")
 
 
 def test_loopback_name_servers_are_replaced_by_the_gateway() -> None:

@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from coterie.actions.sandbox.processes.system_calls import is_setuid_disabled
 from coterie.system.apparmor import format_allow_command, restricts_namespaces
-from coterie.system.packages import format_package_command
+from coterie.system.packages import format_package_command, format_root_command
 
 _SYSCTLS: Final = (
     ("kernel/unprivileged_userns_clone", "0", "1"),
@@ -23,10 +24,10 @@ def format_ids_remedy() -> str:
     """Return how to give jobs more than one user ID."""
     if os.geteuid() == 0:
         return "use Linux 5.19 or later, with ext4, XFS or Btrfs for the system and the data directory"
-    return (
-        f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5)), or for the "
-        "system service, run `sudo coterie service install --containers`"
-    )
+    remedy = f"give Coterie's user subordinate IDs (`{format_package_command('uidmap')}`; see subuid(5))"
+    if is_setuid_disabled():
+        remedy = f"start Coterie without `no_new_privs`, which disables newuidmap, and {remedy}"
+    return f"{remedy}, or for the system service, run `sudo coterie service install --containers`"
 
 
 def format_slirp_hint(slirp_program: str | None) -> str:
@@ -46,4 +47,4 @@ def _suggest_sysctl_commands(sysctl_dir: Path) -> Iterator[str]:
     for name, denying_value, allowing_value in _SYSCTLS:
         file = sysctl_dir / name
         if file.exists() and file.read_text().strip() == denying_value:
-            yield f"sysctl -w {name.replace('/', '.')}={allowing_value}"
+            yield format_root_command(f"sysctl -w {name.replace('/', '.')}={allowing_value}")

@@ -22,6 +22,7 @@ _MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
 _AT_FDCWD, _AT_NO_AUTOMOUNT, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x800, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH = 1, 4
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_DROP, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS = 1, 4, 24, 36, 38
+_PR_GET_NO_NEW_PRIVS = 39
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 47, 2
 _IPC_RMID = 0
 _CAPABILITY_VERSION_3 = 0x20080522
@@ -142,6 +143,10 @@ def deny_tracing() -> None:
 def disable_setuid() -> None:
     """Make the kernel ignore the setuid bits and capabilities of programs, for this process and its descendants."""
     check_result(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
+
+
+def is_setuid_disabled() -> bool:
+    return bool(LIBC.prctl(_PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0) == 1)
 
 
 def drop_capabilities(retained: tuple[int, ...] = ()) -> None:
