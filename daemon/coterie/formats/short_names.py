@@ -31,6 +31,11 @@ def match_named_jobs(name: str, names: Mapping[str, str]) -> list[str]:
     return [id_ for id_, shown in names.items() if shown in matches]
 
 
+def name_run(workflow: str, number: int | None) -> str:
+    """Return a name such as `CI #42`. An older daemon omits the number, and so does one without the run's plan."""
+    return f"{workflow} #{number}" if number else workflow
+
+
 def hide_placeholder(name: str) -> str:
     """Return a job's name for people, without the suffix that it has until its `if`, approval or matrix is decided."""
     return name.removesuffix(" (...)")

@@ -151,6 +151,14 @@ async def test_a_run_is_found_by_its_commit(tmp_path: Path) -> None:
         assert (await overview.get_row(run)).title == "Fix the parser"
 
 
+async def test_a_run_is_found_by_its_name_and_number(tmp_path: Path) -> None:
+    _, harness = make_two_member_harness(tmp_path)
+    async with harness.peer_harness.start():
+        run = await harness.service.submit(replace(REQUEST, git=RunMetadata(run_number="42")))
+        await harness.service.submit(replace(REQUEST, git=RunMetadata(run_number="43")))
+        assert await list_run_ids(OverviewService(harness.service), text=f"{run.workflow} #42") == [run.run]
+
+
 async def test_the_snapshot_omits_failures_that_were_fixed_since(history: RunHistory) -> None:
     history.run(make_branch_submit("main"), "failure")
     other = history.run(make_branch_submit("dev"), "failure")

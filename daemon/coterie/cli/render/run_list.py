@@ -19,6 +19,7 @@ from coterie.cli.render.output import colorize, format_status, get_terminal_widt
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width, truncate_middle, visible_width, wrap_words
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument, RunRowDocument
 from coterie.formats.failure_summary import explain_step_failure
+from coterie.formats.short_names import name_run
 from coterie_protocols.results import QUORUM_WAIT, get_conclusion
 
 if TYPE_CHECKING:
@@ -55,9 +56,9 @@ def _get_kind(row: RunRowDocument) -> str:
 
 
 def format_run_name(row: RunRowDocument) -> str:
-    """Return a name such as `CI #42` or `CI #42, shadow run`. An older daemon omits the number."""
-    number, kind = row.get("run_number"), _get_kind(row)
-    return row["workflow"] + (f" #{number}" if number else "") + ("" if kind == "run" else f", {kind} run")
+    """Return a name such as `CI #42` or `CI #42, shadow run`."""
+    kind = _get_kind(row)
+    return name_run(row["workflow"], row.get("run_number")) + ("" if kind == "run" else f", {kind} run")
 
 
 def describe_row(row: RunRowDocument) -> ListedRun:
@@ -74,7 +75,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         )
         + (" (provisional)" if row.get("is_provisional") else "")
         + _format_late_cancel(row),
-        f"{row['workflow']} (attempt {attempt})" if attempt > 1 else row["workflow"],
+        name_run(row["workflow"], row.get("run_number")) + (f" (attempt {attempt})" if attempt > 1 else ""),
         row.get("repository", ""),
         branch or row["tag"],
         row["title"],

@@ -60,6 +60,7 @@ from coterie.formats.documents import (
     RunRowDocument,
 )
 from coterie.formats.humanize import format_names
+from coterie.formats.short_names import name_run
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import EVENT_LOST, classify, is_failed_job, is_overtaken, is_withdrawal
 
@@ -180,8 +181,8 @@ def print_run(
     if run.get("rerun_of"):  # the requester did not cause the event
         event += ", rollback" if row and row.get("is_rollback") else ", rerun"
     status = format_status(get_run_conclusion(run)) + format_finality(run)
-    number = f" #{row['run_number']}" if row and row.get("run_number") else ""
-    print_text(wrap_to_terminal(f"{status}  {colorize(run['workflow'] + number, 'bold')}  {run['run']}", 2))
+    name = name_run(run["workflow"], row.get("run_number") if row else None)
+    print_text(wrap_to_terminal(f"{status}  {colorize(name, 'bold')}  {run['run']}", 2))
     details = f"{event}{submitter}, {format_age(run['submitted_at'])}{elapsed}"
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
     for line in filter(None, context):

@@ -45,6 +45,7 @@ from coterie.cluster.overview.views import (
 )
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.views import JobView, RunView
+from coterie.formats.short_names import matches_tail, name_run
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
@@ -250,6 +251,9 @@ class OverviewService:
     ) -> RepositorySummariesView:
         """Return the state of the `recorded` repositories and of any others that have runs, or of only `name`."""
         selections = await self._select(recorded, [name] if name else None)
+        full_names = [view.repository for view in recorded if matches_tail(name, view.repository)]
+        if not selections and len(full_names) == 1:
+            selections = await self._select(recorded, full_names)
         count = OWN_PAGE_ROWS_SHOWN if name else ROWS_SHOWN
         summaries = await summarize_repositories(selections[:REPOSITORIES_MAX], self._index, self._rows, count)
         rows = (row for summary in summaries for row in (*summary.latest, *summary.recent))
@@ -309,7 +313,8 @@ class OverviewService:
         assert entry.run.origin is not None, "only submitted runs are listed"
         commit = self._rows.get_commit(entry) if with_commit else CommitInfo()
         submitter = self._replica.members.get_name(entry.run.origin.submitter)
-        return f"{entry.search_text}\0{commit.sha}\0{commit.title}\0{commit.actor}\0{submitter}".casefold()
+        name = name_run(entry.workflow, commit.run_number)
+        return f"{entry.search_text}\0{name}\0{commit.sha}\0{commit.title}\0{commit.actor}\0{submitter}".casefold()
 
     async def get_row(self, run: str) -> RunRow:
         """Return the summary of a run. May raise NotFound."""

@@ -148,6 +148,16 @@ async def test_a_repository_is_found_under_the_name_that_its_runs_have(team: Tea
     assert (detail.name_in_runs, summary.repository) == (team.shop.name, "clone")
 
 
+async def test_a_short_name_finds_a_repository_only_if_it_is_readable_and_unique(team: Team) -> None:
+    async with team.start() as web:
+        await web.sign_in()
+        for name, expected in (("acme/shop", [team.shop.name]), ("acme/hidden", []), ("hop", [])):
+            found = (await web.browser.get("/v1/repository-summaries", params={"repository": name})).json()
+            assert [summary["repository"] for summary in found["repositories"]] == expected
+        views = [*team.list_views(), replace(team.list_views()[0], repository="other.example/acme/shop")]
+        assert (await web.overview.summarize_repositories(views, "acme/shop")).total == 0
+
+
 async def test_the_filter_works_by_keyboard_and_is_kept_in_the_url(team: Team, chromium: Browser) -> None:
     script = """
         await rows.getByText("production").waitFor();

@@ -18,7 +18,7 @@ export function Page({ repository }) {
   const { data, error } = useLiveQuery(withQuery("/v1/repository-summaries", { repository }));
   const summary = data?.repositories[0];
   const reasons = useReasons(summary?.repository);
-  const nameInRuns = summary?.recent[0]?.repository || repository; // a watched clone has several names
+  const nameInRuns = summary?.recent[0]?.repository || summary?.repository || repository; // a watched clone has several names
   return html`<${RepositoryHeader} repository=${nameInRuns} current="Overview" />
     <${ErrorMessage} error=${error} />
     ${summary ? html`<${Summary} summary=${summary} changes=${reasons.changes} />
