@@ -4,12 +4,12 @@ import json
 import os
 import warnings
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
-from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning
-from coterie.client.calls.connection import RequestRejected, build_no_job_access_error
+from coterie.client.calls.connection import OptionalRoute, RequestRejected, build_no_job_access_error
 from coterie.formats.documents import TaskDocument
 from coterie.p2p.clock import MerkleClock, to_canonical_json, to_encodable_str
 from coterie.p2p.local_tasks import LocalTasks
@@ -213,12 +213,7 @@ class CombinedTasks:
     def _get_stores(self) -> list[TaskStore]:
         if self._client is None or self._shared is None:
             return [self._local]
-        try:
+        with suppress(DaemonNotRunning), OptionalRoute():
             self._client.tasks(1)
-        except DaemonNotRunning:
-            return [self._local]
-        except RequestRejected as error:
-            if error.problem.get("status") != HTTP_NOT_FOUND:
-                raise
-            return [self._local]  # Older daemons do not support worker tasks.
-        return [self._local, self._shared]
+            return [self._local, self._shared]
+        return [self._local]

@@ -23,8 +23,8 @@ from coterie.cli.admin.doctor_machine import (
     check_runner_programs,
     check_toolchains,
 )
-from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
+from coterie.client.calls.connection import OptionalRoute
 from coterie.features import load_entries
 from coterie.formats.documents import ChecksDocument, MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
@@ -77,12 +77,9 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
 
 def _fetch_daemon_checks(client: Client) -> Iterator[Check]:
     """Yield the results of the daemon's own health checks. Older daemons do not provide these checks."""
-    try:
+    with OptionalRoute():
         document: ChecksDocument = client.get("/v1/checks", recheck=True)
         yield from (Check(**fields) for fields in document["checks"])
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
 
 
 def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:

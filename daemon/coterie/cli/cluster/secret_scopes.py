@@ -2,14 +2,13 @@
 
 import os
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from coterie.cli.options import parse_repository_option
 from coterie.cli.render.output import print_message
-from coterie.cli.runs.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, RequestRejected
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute
 from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
 from coterie.formats.humanize import format_names
 from coterie_protocols.errors import UserError
@@ -19,26 +18,18 @@ from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, ra
 
 REGISTRATIONS_SHOWN_MAX = 5
 
-T = TypeVar("T")
-
-
-def _list_if_supported(fetch: Callable[[], list[T]]) -> list[T]:
-    """Return nothing if an older daemon lacks the route."""
-    try:
-        return fetch()
-    except RequestRejected as error:
-        if error.problem.get("status") == HTTP_NOT_FOUND:
-            return []
-        raise
-
 
 def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
     """Return the environments that have local or shared rules."""
-    return _list_if_supported(lambda: client.environments()["environments"])
+    with OptionalRoute():
+        return client.environments()["environments"]
+    return []
 
 
 def _list_repositories(client: Client) -> list[RepositoryDocument]:
-    return _list_if_supported(lambda: client.repositories()["repositories"])
+    with OptionalRoute():
+        return client.repositories()["repositories"]
+    return []
 
 
 def find_added_name(client: Client, names: Sequence[str]) -> str:
@@ -185,8 +176,10 @@ def _is_closed(environments: Sequence[EnvironmentDocument], name: str, repositor
 def warn_about_registrations(client: Client, repository: str) -> None:
     """Name the workflows that this machine registered and that may hold its local values and rules for `repository`."""
     local_peer = client.members()["members"][0]["peer"]
-    registrations = _list_if_supported(lambda: client.registrations()["registrations"])
-    names = [registration["name"] for registration in registrations if registration["registered_by"] == local_peer]
+    names: list[str] = []
+    with OptionalRoute():
+        registrations = client.registrations()["registrations"]
+        names = [item["name"] for item in registrations if item["registered_by"] == local_peer]
     if names and repository:
         unaffected = tuple(
             f"{entry['repository']}:"

@@ -1,12 +1,12 @@
 """Text for failed and flaky tests, deployments and timings. The commands and the MCP server share it."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 from coterie.cli.render.formatting import format_age, format_count, format_duration, map_job_names, shorten_run_id
 from coterie.cli.render.terminal_text import flatten_line
-from coterie.client.calls.client import Client, RequestRejected
-from coterie.client.calls.connection import quote_segment
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute, quote_segment
 from coterie.formats.documents import (
     CommitDocument,
     DeploymentDocument,
@@ -22,34 +22,25 @@ from coterie.formats.documents import (
 
 TESTS_SHOWN: Final = 10
 MESSAGE_LINES_SHOWN: Final = 3
-_HTTP_NOT_FOUND: Final = 404
-
-Item = TypeVar("Item")
 
 
 def fetch_test_histories(client: Client, run: RunDocument, jobs: Sequence[JobStepsDocument]) -> list[HistoryDocument]:
     """Return the histories of a run's failed and flaky tests. Local runs and older daemons have none."""
-    has_tests = "folder" not in run and any(job.get("tests") for job in jobs)
-    return _fetch_if_supported(lambda: client.test_histories(run["run"])["tests"]) if has_tests else []
+    if "folder" not in run and any(job.get("tests") for job in jobs):
+        with OptionalRoute():
+            return client.test_histories(run["run"])["tests"]
+    return []
 
 
 def fetch_pending_deployments(client: Client, run: RunDocument) -> list[PendingDeploymentDocument]:
     """Return what the approvals that a run is waiting for would deploy."""
-
-    def fetch() -> list[PendingDeploymentDocument]:
-        document: PendingDeploymentsDocument = client.get(f"/v1/runs/{quote_segment(run['run'])}/pending-deployments")
-        return document["environments"]
-
-    return _fetch_if_supported(fetch) if any(job.get("approvers") for job in run["jobs"]) else []
-
-
-def _fetch_if_supported(fetch: Callable[[], list[Item]]) -> list[Item]:
-    try:
-        return fetch()
-    except RequestRejected as error:
-        if error.problem.get("status") != _HTTP_NOT_FOUND:
-            raise
-        return []
+    if any(job.get("approvers") for job in run["jobs"]):
+        with OptionalRoute():
+            document: PendingDeploymentsDocument = client.get(
+                f"/v1/runs/{quote_segment(run['run'])}/pending-deployments"
+            )
+            return document["environments"]
+    return []
 
 
 def format_tests(run: RunDocument, jobs: Sequence[JobStepsDocument], histories: Sequence[HistoryDocument]) -> list[str]:

@@ -9,8 +9,9 @@ from coterie.cli.render.run_list import format_run_name
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.cli.runs.clone import find_clone, select_pushed_runs
 from coterie.cli.runs.list_filters import resolve_commit
-from coterie.cli.runs.targets import HTTP_NOT_FOUND, NOT_FOUND, USAGE
-from coterie.client.calls.client import Client, RequestRejected
+from coterie.cli.runs.targets import NOT_FOUND, USAGE
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute
 from coterie.formats.documents import ReasonsDocument, RepositoryReasonsDocument, RunRowDocument
 from coterie.formats.short_names import matches_tail
 from coterie_protocols.errors import NotFound, UserError
@@ -48,13 +49,10 @@ def format_reasons(repositories: Sequence[RepositoryReasonsDocument]) -> Iterato
 
 
 def fetch_reasons(client: Client, commit: str = "") -> list[RepositoryReasonsDocument]:
-    try:
+    with OptionalRoute():
         document: ReasonsDocument = client.get("/v1/reasons", commit=commit)
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return []  # the daemon has an older release
-    return list(document["repositories"])
+        return list(document["repositories"])
+    return []
 
 
 def explain_commit(client: Client, name: str, error: UserError) -> CommitExplanation:

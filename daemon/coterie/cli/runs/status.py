@@ -47,9 +47,10 @@ from coterie.cli.render.run_context import format_breakage, format_request, form
 from coterie.cli.render.run_list import describe_failure, get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.runs.pages import open_run_page
-from coterie.cli.runs.targets import HTTP_NOT_FOUND, find_run, is_execution
+from coterie.cli.runs.targets import find_run, is_execution
 from coterie.cli.workflow.registrations import format_trigger
-from coterie.client.calls.client import Client, RequestRejected
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute
 from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import (
     AnnotationDocument,
@@ -151,12 +152,9 @@ def fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
     """Return the summary of a run, or None for a local run."""
     if get_local_source(run):
         return None
-    try:
+    with OptionalRoute():
         return client.run_row(run["run"])
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return None  # older daemons have no summaries
+    return None
 
 
 def print_run(

@@ -7,6 +7,7 @@ from coterie.app.local.store.directories import find_matching_runs
 from coterie.cli.options import get_client
 from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, map_job_names, shorten_run_id
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
+from coterie.client.calls.connection import OptionalRoute
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
 from coterie.formats.short_names import match_named_jobs
 from coterie_protocols.errors import NotFound, UserError, format_truncated_list, suggest_names
@@ -145,12 +146,9 @@ def find_jobs(run: RunDocument, name: str) -> list[str]:
 
 def list_executions(client: Client, limit: int) -> list[ExecutionDocument]:
     """Return the newest executions."""
-    try:
+    with OptionalRoute():
         return client.executions(limit)
-    except RequestRejected as error:
-        if error.problem.get("status") == HTTP_NOT_FOUND:
-            return []  # older daemons have no executions
-        raise
+    return []
 
 
 def _find_last(client: Client) -> RunOrExecutionDocument:

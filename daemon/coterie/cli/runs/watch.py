@@ -61,15 +61,15 @@ from coterie.cli.runs.status import (
     should_suggest_rerun,
 )
 from coterie.cli.runs.targets import (
-    HTTP_NOT_FOUND,
     find_run,
     get_creation_time,
     get_target_id,
     is_execution,
     list_executions,
 )
-from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, StreamEnded
+from coterie.client.calls.client import Client, DaemonNotRunning, StreamEnded
 from coterie.client.calls.client_executions import FINISHED_STATUSES
+from coterie.client.calls.connection import OptionalRoute
 from coterie.cluster.diagnosis.failures import list_failed_jobs
 from coterie.formats.documents import (
     AskDocument,
@@ -176,12 +176,9 @@ def _select_runs(
 
 
 def _can_filter_runs(client: Client) -> bool:
-    try:
+    with OptionalRoute():
         return "repositories" in client.run_rows(1)
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return False
+    return False
 
 
 def _choose_active_run(

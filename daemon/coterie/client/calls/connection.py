@@ -65,6 +65,16 @@ class RequestRejected(UserError):
         self.exit_code = int(problem.get("exit_code", 70))
 
 
+class OptionalRoute:
+    """Ends a block quietly if the daemon responds with 404, as an older release does for a route that it lacks."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, RequestRejected) and error.problem.get("status") == http.client.NOT_FOUND
+
+
 class StreamEnded(TryLater):
     """A stream was interrupted because the daemon stopped or is overloaded."""
 

@@ -13,7 +13,7 @@ from coterie.cli.cluster.secret_scopes import find_added_name, format_scope_opti
 from coterie.cli.cluster.secrets import filter_by_repository, find_host_type
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import RequestRejected
+from coterie.client.calls.connection import OptionalRoute
 from coterie.features.prediction.container_probe import probe_containers
 from coterie.features.prediction.machine import Machine, get_search_path
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
@@ -132,10 +132,7 @@ def _offers(member: MemberDocument, label: str) -> bool:
 
 
 def _has_signer(client: Client) -> bool:
-    try:
+    with OptionalRoute():
         document: OidcDocument = client.get("/v1/oidc")
         return bool(document["keys"])
-    except RequestRejected as error:
-        if error.problem.get("status") != 404:  # a daemon of an older release has no such route
-            raise
-        return False
+    return False

@@ -183,12 +183,8 @@ class AddedPoller:
                         deadline = trio.current_time() + interval_s if targets else inf
                     except UserError as error:
                         log.warning("cannot update the list of pollers", reason=error.message)
-                        targets, listed_at, is_woken, deadline = (
-                            [],
-                            None,
-                            True,
-                            trio.current_time() + ELECTION_INTERVAL_S,
-                        )
+                        targets, listed_at, is_woken = [], None, True
+                        deadline = trio.current_time() + ELECTION_INTERVAL_S
                     if is_woken or min(self._next_at.values(), default=inf) <= trio.current_time():
                         for batch in self._take_due(targets):
                             nursery.start_soon(self.poll, batch, self._schedule)
