@@ -26,7 +26,7 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
 
 def format_root_command(command: str) -> str:
     """Return a privileged command as this user has to type it. Root may not have sudo."""
-    return command if os.geteuid() == 0 else f"sudo {command}"
+    return command if os.geteuid() == 0 and "SUDO_USER" not in os.environ else f"sudo {command}"
 
 
 def format_package_command(*packages: str) -> str:

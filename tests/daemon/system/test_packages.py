@@ -25,6 +25,7 @@ def test_the_command_suits_the_distribution(
 ) -> None:
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: release)
     monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.delenv("SUDO_USER", raising=False)
     assert format_package_command("podman", "uidmap") == expected
 
 
@@ -39,6 +40,9 @@ def test_the_command_suits_the_distribution(
 def test_an_ordinary_user_can_paste_the_command(monkeypatch: pytest.MonkeyPatch, family: str, expected: str) -> None:
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": family})
     monkeypatch.setattr("os.geteuid", lambda: 1000)
+    assert format_package_suggestion("jq") == expected
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setenv("SUDO_USER", "ada")
     assert format_package_suggestion("jq") == expected
 
 

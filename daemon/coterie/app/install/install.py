@@ -131,7 +131,7 @@ def _require_podman(paths: ServicePaths) -> None:
     for name in ("podman", "newuidmap"):
         if shutil.which(name) is None:
             command = format_package_command("podman", "uidmap", "iptables")
-            raise NotFound(f"`{name}` is not installed", f"install it: sudo {command}")
+            raise NotFound(f"`{name}` is not installed", f"install it: {command}")
 
 
 def _install_program(paths: ServicePaths, report: ProgressCallback) -> Path:
