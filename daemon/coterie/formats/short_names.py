@@ -31,6 +31,11 @@ def match_named_jobs(name: str, names: Mapping[str, str]) -> list[str]:
     return [id_ for id_, shown in names.items() if shown in matches]
 
 
+def parse_run_number(text: str) -> int:
+    """Return `github.run_number` as a number, or 0 if a submitter has set it to something else."""
+    return int(text) if re.fullmatch(r"[0-9]{1,15}", text) else 0
+
+
 def name_run(workflow: str, number: int | None) -> str:
     """Return a name such as `CI #42`. An older daemon omits the number, and so does one without the run's plan."""
     return f"{workflow} #{number}" if number else workflow

@@ -131,6 +131,7 @@ def describe_run(run: RunDocument) -> ListedRun:
     failure = cast("LocalRunDocument", run)["brief_failure"]
     culprit = next((job for job in run["jobs"] if failure.startswith(f"{job['id']}: ")), None)
     return listed._replace(
+        workflow=name_run(run["workflow"], cast("LocalRunDocument", run)["run_number"]),
         repository=source["repository"],
         branch=source["branch"],
         title=source["title"],

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from coterie.actions.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie.cluster.overview.views import CommitView
+from coterie.formats.short_names import parse_run_number
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.encoding import Cid
@@ -105,7 +106,7 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
         tuple(_describe_commit(commit, links) for commit in pushed if isinstance(commit, dict)),
         get_string_at(payload, "head_commit", "tree_id") if get_string_at(payload, "head_commit", "id") == sha else "",
         find_untrusted_origin("pull_request" if "pull_request" in payload else "push", payload, git),
-        int(git.run_number) if re.fullmatch(r"[0-9]{1,15}", git.run_number) else 0,
+        parse_run_number(git.run_number),
     )
 
 

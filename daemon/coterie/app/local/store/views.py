@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypedDict, cast
 from coterie.app.local.store.directories import LOGS, RUN_FILE, LocalRun
 from coterie.app.local.store.run_file import JobDefinition, SavedJob, SavedRun, StartedJob, load_run
 from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, format_heading
+from coterie.formats.short_names import parse_run_number
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.results import get_conclusion, is_failed_job, select_culprits
 
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
         source: LocalSource
         failure: str
         brief_failure: str
+        run_number: int
 
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -78,6 +80,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
         "conclusion": get_conclusion(status, (job["status"] for job in described)),
         "is_trial": stored.is_trial,
         "is_debug": stored.is_debugged,
+        "run_number": parse_run_number(stored.request.git.run_number or "1"),  # what its jobs saw
         "source": {**document["source"], "directory": stored.request.tree},
         "failure": f"{culprit.id}: {culprit.explain()}" if culprit else "",
         "brief_failure": f"{culprit.id}: {culprit.explain(names_step=False)}" if culprit else "",
@@ -111,6 +114,7 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
         "source": cast("LocalSource", {key: run.summary.get(key, "") for key in _SOURCE_KEYS}),
         "failure": "",
         "brief_failure": "",
+        "run_number": 0,
         "schema": "coterie.run/1",
     }
 
