@@ -77,7 +77,7 @@ def test_expensive_peak_samples_are_rare_and_do_not_delay_the_memory_limit(monke
     monkeypatch.setattr(enforcement, "time", SimpleNamespace(monotonic=lambda: job.now, process_time=lambda: job.cpu_s))
     monkeypatch.setattr(enforcement, "list_descendants", lambda: [os.getpid()])
     monkeypatch.setattr(enforcement, "measure_process_memory", measure)
-    enforcer = enforcement.LimitEnforcer(0, 1024 * MIB, 0, 0, 0, [], [])
+    enforcer = enforcement.LimitEnforcer([], 1024 * MIB, 0, 0, 0, [], [])
     for _ in range(205):
         job.now += enforcement.POLL_INTERVAL_S
         assert enforcer.check_limits() == ""

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from coterie.actions.sandbox.isolation.control_groups import ControlGroups
+from coterie.actions.sandbox.isolation.cpu_pool import CpuPool
 from coterie.actions.sandbox.isolation.isolation import Confinement, ResourceLimits
 from coterie.actions.sandbox.network.network_config import NetworkPlan
 from coterie.actions.sandbox.processes.connection import (
@@ -33,7 +34,7 @@ _Plan = tuple[NetworkPlan | None, ResourceLimits]
 
 
 class _Supervisor(NamedTuple):
-    """A forked supervisor. `resources` owns its sockets and its cgroups."""
+    """A forked supervisor. `resources` owns its sockets, its cgroups and its CPUs."""
 
     id: int
     plan: _Plan
@@ -57,6 +58,7 @@ class Supervisors:
         self._prefix = prefix
         self._niceness = niceness
         self._groups = groups or ControlGroups({})
+        self._cpus = CpuPool()
         self._holders = 0
         self._ids = count(1)
         self._fork_server: tuple[int, SupervisorSocket] | None = None
@@ -92,7 +94,8 @@ class Supervisors:
             else:
                 supervisor = await self._fork(plan)
             try:
-                await send_arguments(supervisor.connection, "confine", confinement.to_arguments())
+                cpus = supervisor.resources.enter_context(self._cpus.reserve(confinement.limits.cpus))
+                await send_arguments(supervisor.connection, "confine", (cpus, *confinement.to_arguments()))
                 yield supervisor.connection
             finally:
                 await self._close(supervisor)

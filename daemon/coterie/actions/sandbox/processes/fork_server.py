@@ -119,7 +119,7 @@ class ForkServer:
                 if network is not None:  # once, instead of in the helper of every job
                     __import__("coterie.actions.sandbox.network.network_helper")
                 if (pid := os.fork()) == 0:
-                    _supervise(control, os.getppid() + id_, network, cgroup_files, oom_event_files)
+                    _supervise(control, network, cgroup_files, oom_event_files)
                 self._supervisors[pid] = id_
                 os.close(control)
             case ("kill", id_):
@@ -162,9 +162,7 @@ class ForkServer:
                 os.close(self._exit_sockets.pop(id_))
 
 
-def _supervise(
-    control: int, job_number: int, network: NetworkPlan | None, cgroup_files: list[str], oom_event_files: list[str]
-) -> None:
+def _supervise(control: int, network: NetworkPlan | None, cgroup_files: list[str], oom_event_files: list[str]) -> None:
     """Run a supervisor in the forked child. Never returns."""
     try:
         os.dup2(control, ENGINE_FD, inheritable=False)
@@ -177,7 +175,7 @@ def _supervise(
             if network is not None:
                 shifted_root = enter_network(private_network := PrivateNetwork(*network[:-1]), network[-1])
             confinement = marshal.loads(_receive_arguments(engine, "confine"))
-            limits = confine(engine, private_network, shifted_root, oom_event_files, job_number, *confinement)
+            limits = confine(engine, private_network, shifted_root, oom_event_files, *confinement)
             deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
             _report_failure(engine, error)
@@ -211,7 +209,7 @@ def confine(
     private_network: PrivateNetwork | None,
     shifted_root: ShiftedRoot | None,
     oom_event_files: list[str],
-    job_number: int,
+    cpus: list[int],
     level: str,
     job_dir: str,
     tmp: str,
@@ -234,15 +232,15 @@ def confine(
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
 
     All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `layers_dir`,
-    `overlay_dirs`, `skeleton_dir` and `aliases` apply only to "bwrap". For `oom_event_files`, `job_number` and
+    `overlay_dirs`, `skeleton_dir` and `aliases` apply only to "bwrap". For `oom_event_files`, `cpus` and
     `limits`, see `LimitEnforcer`. For the remaining arguments, see `Confinement`. Raise OSError on failure.
     """
     os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
     if private_network:
         assert level == "bwrap", "only `enter_sandbox` waits for the network"
         private_network.activate()
-    _, memory, *_ = limits
-    enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
+    _, memory, processes, disk, files = limits
+    enforcer = LimitEnforcer(cpus, memory, processes, disk, files, [job_dir], oom_event_files)
     layers: list[int] = []
     private = list_private_paths(skeleton_dir) if is_strict else ()
 
@@ -282,7 +280,5 @@ def confine(
             pass
         case _:
             raise ValueError(f"unknown isolation level: {level}")
-    enforcer.apply(
-        has_user_namespace=level == "bwrap" and os.geteuid() != 0, hidden_directories=layers, job_number=job_number
-    )
+    enforcer.apply(has_user_namespace=level == "bwrap" and os.geteuid() != 0, hidden_directories=layers)
     return enforcer

@@ -1,6 +1,5 @@
 """Enforces a job's resource limits, through the kernel where possible and by polling otherwise."""
 
-import math
 import os
 import resource
 import time
@@ -27,13 +26,14 @@ _NAMESPACED_NPROC_KERNEL = (5, 14)  # since this version, Linux counts processes
 class LimitEnforcer:
     """The enforcer of a job's resource limits, where 0 means unlimited.
 
+    The job runs on the CPUs with the numbers `cpus`, or on all if there are none.
     `disk` limits the bytes under `directories`, and `memory` the bytes used by all of the job's processes.
     `oom_event_files` are the cgroup files in which the kernel counts OOM kills.
     """
 
     def __init__(
         self,
-        cpus: float,
+        cpus: list[int],
         memory: int,
         processes: int,
         disk: int,
@@ -60,11 +60,11 @@ class LimitEnforcer:
         self._peak_memory = 0
         self._next_sample_at = 0.0
 
-    def apply(self, has_user_namespace: bool, hidden_directories: list[int], job_number: int) -> None:
+    def apply(self, has_user_namespace: bool, hidden_directories: list[int]) -> None:
         """Set the per-process limits and, in a user namespace, the job-wide process limit.
 
         Call this after entering the sandbox. `hidden_directories` are descriptors of further directories that count
-        toward the disk limit. Jobs with consecutive numbers get different CPUs.
+        toward the disk limit.
         """
         if self._disk:  # a path would not do, because steps may be able to rename its parents
             self._directories = [*(os.open(path, os.O_PATH) for path in self._paths), *hidden_directories]
@@ -74,10 +74,7 @@ class LimitEnforcer:
         if has_user_namespace and _get_kernel_version() >= _NAMESPACED_NPROC_KERNEL:
             _lower_rlimit(resource.RLIMIT_NPROC, self._processes and self._processes + SPARE_PROCESSES)
         if self._cpus:
-            allowed_cpus = sorted(os.sched_getaffinity(0))
-            count = max(1, math.ceil(self._cpus))
-            first = job_number * count % len(allowed_cpus)
-            os.sched_setaffinity(0, (allowed_cpus + allowed_cpus)[first : first + count])
+            os.sched_setaffinity(0, self._cpus)
 
     def check_limits(self) -> str:
         """Return a message about the limit that the job has exceeded, or an empty string."""
