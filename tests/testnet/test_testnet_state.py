@@ -98,3 +98,12 @@ def test_process_that_ignores_sigterm_is_killed_with_its_children(
         own = replace(peer, pid=process.pid, started=psutil.Process(process.pid).create_time())
         assert stop_daemons([own]) == ("peer-1",)
         assert not child.is_running() or child.status() == psutil.STATUS_ZOMBIE
+
+
+def test_remove_deletes_what_a_killed_job_has_left(tmp_path: Path) -> None:
+    state = create_state(tmp_path / "net", 1)
+    overlay_dir = Path(state.peers[0].dir, "work/1/layers/work")
+    (overlay_dir / "index").mkdir(parents=True)
+    overlay_dir.chmod(0)
+    state.remove()
+    assert not state.dir.exists()

@@ -13,6 +13,7 @@ from typing import Final
 import psutil
 
 import coterie
+from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.app.data_directory import instance_lock
 from coterie.app.init_and_join import MEMBERSHIP_FILE, MembershipRecord, read_token
 from coterie.app.install import program
@@ -35,6 +36,7 @@ from coterie.app.install.systemd import Systemd
 from coterie.app.install.unit_files import find_units_dir
 from coterie.settings.settings_file import read_settings_file
 from coterie.system.apparmor import LAUNCHER_DIR, restricts_namespaces
+from coterie.system.disk import translate_disk_errors
 from coterie.system.locations import UNIT_NAME
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
@@ -252,7 +254,8 @@ def uninstall(paths: ServicePaths, purge: bool, report: ProgressCallback) -> Non
         if paths.account is not None and deny_sandbox(paths.account):
             report(f"removed the permission of the user {paths.account} to create sandboxes")
     if purge:
-        shutil.rmtree(paths.data_dir, ignore_errors=True)
+        with translate_disk_errors(paths.data_dir):
+            remove_tree(paths.data_dir)
         paths.settings.unlink(missing_ok=True)
         with suppress(OSError):  # the directory may contain other files
             paths.settings.parent.rmdir()

@@ -7,6 +7,8 @@ import tempfile
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.system.disk import translate_disk_errors
 from coterie.system.locations import SOCKET_NAME, SOCKET_PATH_BYTES_MAX, get_user_data_dir
 from coterie_protocols.errors import NotFound, UserError
 
@@ -68,7 +70,8 @@ class TestnetState:
     def remove(self) -> None:
         """Delete the files that the testnet created. The directory is kept if it contains other files."""
         for peer in self.peers:
-            shutil.rmtree(peer.dir, ignore_errors=True)
+            with translate_disk_errors(Path(peer.dir)):
+                remove_tree(Path(peer.dir))  # a killed daemon leaves the files of its jobs
         if self.socket_dir:
             shutil.rmtree(self.socket_dir, ignore_errors=True)
         for name in (CONFIG_FILE, STATE_FILE):
