@@ -19,7 +19,7 @@ jobs:
           key: page-${{ inputs.file }}-${{ hashFiles(inputs.file) }}
       - name: Make the page
         if: steps.kept.outputs.cache-hit != 'true'
-        shell: python
+        shell: python3 {0}
         run: |
           import html, pathlib
           file = pathlib.Path("${{ inputs.file }}")

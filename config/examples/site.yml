@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - id: files
-        shell: python
+        shell: python3 {0}
         run: |
           import json, os, pathlib
           files = sorted(map(str, pathlib.Path("config").glob("*.yaml")))
