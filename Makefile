@@ -15,13 +15,12 @@ DESCRIPTIONS := $(VENV)/share/github/.installed
 # some of them are usually waiting for a daemon.
 WORKERS ?= $$(($$(nproc) + 2))
 PYTEST = $(BIN)/python -m pytest -q -rfEs -n $(WORKERS) --dist loadfile --no-loadscope-reorder
-# tests/packaging/test_manual.py runs mypy with the same cache, and takes the same lock.
-MYPY := flock --no-fork pyproject.toml $(BIN)/mypy
-PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
+MYPY := $(BIN)/mypy
+PIP := $(BIN)/python -m pip --disable-pip-version-check --no-cache-dir -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
-.PHONY: help install descriptions demo quick test lint format generate docs types check coverage bench simulate nightly soak package package-test service-test host-test lock clean
+.PHONY: help install descriptions demo quick test test-slow test-full lint format generate docs types check coverage bench simulate nightly soak package package-test service-test host-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -47,11 +46,17 @@ exit $$status
 endef
 
 quick: WORKERS = $$(nproc)
-quick: lint $(DESCRIPTIONS) ## Run the linters, the type checker and the fast tests
+quick: lint $(DESCRIPTIONS) ## Like `make test`, without daemons and simulations
 	$(call check_types_and_test,--quick)
 
-test: lint docs $(DESCRIPTIONS) ## Run the linters, the type checker and all required tests, and build the manual
-	$(call check_types_and_test,--durations 25)
+test: WORKERS = $$(($$(nproc) + 1))
+test: lint $(DESCRIPTIONS) ## Run the linters, the type checker and the fast tier of the tests
+	$(call check_types_and_test,--tier fast)
+
+test-slow: docs $(DESCRIPTIONS) ## Build the manual, and run the tests that are slow or need tools or privileges
+	PYTHONDONTWRITEBYTECODE= $(PYTEST) --tier slow --durations 25
+
+test-full: test test-slow ## Run everything that a commit must pass
 
 lint: $(DEVELOPMENT) ## Run ruff and check the import contracts
 	$(BIN)/ruff check .
@@ -74,7 +79,7 @@ docs: $(DEVELOPMENT) ## Build the manual as a searchable site in .site/, and che
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(MYPY)
 
-check: $(DESCRIPTIONS) ## Run the tests on all CPUs
+check: $(DESCRIPTIONS) ## Run both tiers of the tests, without the linters
 	$(PYTEST)
 
 coverage: $(DESCRIPTIONS) ## Run the tests and report uncovered lines

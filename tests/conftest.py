@@ -3,25 +3,29 @@
 import gc
 import os
 import signal
+import sys
 from collections.abc import Generator, Iterator
+from contextlib import ExitStack
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
 import coterie.node.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.cli.main import GC_THRESHOLD
 from nightly.plugin import ProgressPlugin
+from support import real_daemon, tiers, timeouts
 from support.browser import Browser, get_browser
 from support.container_engine import share_podman_probes
 from support.environment import isolate_environment
+from support.ordering import order_tests
+from support.private_host import enter_private_host, stop_rootless_podman
 from support.route_cache import cache_routes
-from support.selection import is_quick_path, is_quick_test, order_tests
 from support.small_disk import tmpfs
 from support.tls_cache import share_tls_contexts
-from support.tools import require_tool
+from support.tools import require_sandbox, require_tool
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # even if the parent process ignores SIGINT
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
@@ -38,20 +42,14 @@ structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.p
 QUICK_EXAMPLES = 20
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="run only the fast tests; see support/selection.py")
-    parser.addoption("--shuffle", type=int, metavar="SEED", help="run the test files in a random order")
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    return (config.getoption("quick") and not is_quick_path(collection_path)) or None
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(tiers)
+    pluginmanager.register(timeouts)
+    parser.addoption("--shuffle", type=int, metavar="SEED", help="run the tests in a random order")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if config.getoption("quick"):
-        config.hook.pytest_deselected(items=[item for item in items if not is_quick_test(item)])
-        items[:] = filter(is_quick_test, items)
     order_tests(items, config.getoption("shuffle"))
 
 
@@ -68,21 +66,28 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    directory = TemporaryDirectory(prefix="coterie-tests-")
-    config.add_cleanup(directory.cleanup)
-    isolate_environment(Path(directory.name))
+    stack = ExitStack()
+    config.add_cleanup(stack.close)
+    # pytest's own directory contains $TMPDIR and the user's name, which can make the path of a socket too long.
+    directory = stack.enter_context(create_temporary_tree(Path("/tmp"), "tests-"))
+    config.option.basetemp = config.option.basetemp or directory / "tmp"
+    isolate_environment(directory)
+    stack.callback(stop_rootless_podman, Path(os.environ["XDG_RUNTIME_DIR"]))
+    stack.enter_context(enter_private_host(directory))
     if config.getoption("quick"):
         settings.register_profile("quick", settings(), max_examples=QUICK_EXAMPLES)
         settings.load_profile("quick")
     config.pluginmanager.register(ProgressPlugin())
-    config.addinivalue_line("markers", "needs_tool(*alternatives): needs one of these programs; see support/tools.py")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Apply the `needs_tool` markers. At this point pytest has evaluated `skipif` but has not set up fixtures."""
+    """Apply the `needs_*` markers. At this point pytest has evaluated `skipif` but has not set up fixtures."""
     for marker in item.iter_markers("needs_tool"):
         require_tool(*marker.args)
+    if item.get_closest_marker("needs_sandbox"):
+        require_sandbox()
 
 
 @pytest.fixture(autouse=True, scope="session")
@@ -102,3 +107,15 @@ def tiny_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 64 KiB."""
     with tmpfs(tmp_path / "tiny", "size=64k"):
         yield tmp_path / "tiny"
+
+
+@pytest.fixture
+def short_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the daemons of a test of failover notice a lost machine within seconds."""
+    monkeypatch.setattr(real_daemon, "SETTINGS", real_daemon.SETTINGS | real_daemon.SHORT_LEASE)
+
+
+@pytest.fixture
+def python_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Provide `python`, as GitHub's runners do. Debian has only `python3`."""
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{Path(sys.executable).parent}")

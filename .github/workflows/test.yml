@@ -21,12 +21,12 @@ concurrency:
 jobs:
   test:
     runs-on: ${{ vars.TEST_RUNNER || 'ubuntu-latest' }}
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: .ci/job test
+      - run: .ci/job ${PYTEST_ADDOPTS:+check}
         env:
           PYTEST_ADDOPTS: ${{ inputs.pytest-options }}
           CONFORMANCE_DIR: ${{ vars.CONFORMANCE_DIR }}

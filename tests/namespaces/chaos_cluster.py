@@ -14,7 +14,7 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie.system.wall_clock import unix_ms
 from namespaces.chaos_history import Disruption, Pause
 from namespaces.lab import Lab, Machine
-from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, until
+from support.real_daemon import SHORT_LEASE, START_S_MAX, DaemonProcess, kill_on_exit, until
 
 NAMES: Final = ("anna", "bert", "cleo")
 LISTEN: Final = "/ip4/0.0.0.0/tcp/7411"
@@ -41,7 +41,7 @@ class ChaosCluster:
     def __init__(self, lab: Lab, directory: Path, settings: Mapping[str, object] | None = None) -> None:
         self.switch = lab.switch("office", "192.168.9.0/24")
         machines = {name: lab.machine(name, self.switch) for name in NAMES}
-        settings = {**SETTINGS, **(settings or {})}
+        settings = {**SETTINGS, **SHORT_LEASE, **(settings or {})}
         self.nodes = [
             Node(name, machine, DaemonProcess(directory / name, LISTEN, machine.prefix, settings=settings))
             for name, machine in machines.items()

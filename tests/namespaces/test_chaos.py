@@ -18,6 +18,7 @@ from namespaces.push_history import find_push_violations
 
 NIGHTLY_S = 60 * float(os.environ.get("CHAOS_MINUTES", "30"))
 NIGHTLY_SEED = int(os.environ.get("CHAOS_SEED", "2"))
+pytestmark = pytest.mark.timeout(NIGHTLY_S + 900)
 
 
 @pytest.mark.daemons

@@ -96,7 +96,11 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
     simulation = Command((sys.executable, "tests/simulation/night.py", f"--first={seed}"))
     debian = Command((sys.executable, "tests/hosts/run.py"))
     debian_obstacle = "" if os.geteuid() == 0 and shutil.which("apt-get") else "It needs root on Debian or Ubuntu."
+    as_user = Command(("make", "test-slow"), fresh)
+    if os.geteuid() == 0:
+        as_user = Command((".ci/as-user", "test-slow"), fresh)
     return [
+        Part("slow tier as an ordinary user", 45, lambda _: as_user),
         Part("long tests", 30, lambda _: Command(long_tests, fresh)),
         Part("Debian 13", 60, lambda _: debian, obstacle=debian_obstacle),
         make_chaos_part("chaos", 12, "test_guarantees_hold_under_random_faults", CHAOS_OVERHEAD_S),

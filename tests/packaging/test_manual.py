@@ -49,8 +49,8 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
     for name, text in EXAMPLES.items():
         (tmp_path / name).write_text(text)
     checked = subprocess.run(
-        ["flock", "pyproject.toml", sys.executable, "-m", "mypy", *(tmp_path / name for name in EXAMPLES)],
-        cwd=ROOT,  # shares the cache, and its lock, with the mypy run of `make test`
+        [sys.executable, "-m", "mypy", *(tmp_path / name for name in EXAMPLES)],
+        cwd=ROOT,  # shares the cache with the mypy run of `make test`
         capture_output=True,
         text=True,
         timeout=RUN_S_MAX * 3,

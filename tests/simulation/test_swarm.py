@@ -5,34 +5,18 @@ import subprocess
 import sys
 from functools import cache
 from pathlib import Path
-from random import Random
 from typing import Final
 
 import pytest
 
-from simulation.night import NIGHTLY_SEEDS, size_of, try_seed
+from simulation.night import try_seed
 from simulation.scenario import Outcome, simulate_seed
 
 SEEDS: Final = ((1, 20), (3, 6), (16, 6), (219, 6))
 """Seeds with their sizes. With the seeds of past failures, they cover every fault, Byzantine behavior and setting."""
 LARGE_SEEDS: Final = tuple(pytest.param(seed, 20, marks=pytest.mark.nightly) for seed in (2, 3, 13, 42))
-MACHINES: Final = 8
-"""The total number of machines across the seeds of `select_seeds`. The cost of a swarm grows faster than its size."""
-_CANDIDATES: Final = 20
-
-
-def select_seeds() -> list[int]:
-    """Select a few seeds based on the Git tree hash.
-
-    Every change gets new seeds, while the same tree always gets the same ones, so failures are reproducible.
-    """
-    git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD^{tree}")
-    tree = subprocess.run(git, capture_output=True, text=True, check=False).stdout  # empty outside a Git checkout
-    chosen: list[int] = []
-    for seed in Random(tree).sample(range(NIGHTLY_SEEDS), _CANDIDATES):
-        if sum(map(size_of, (*chosen, seed))) <= MACHINES:
-            chosen.append(seed)
-    return chosen
+SMALL_SEEDS: Final = (8093, 1538)
+"""`make nightly` and `make simulate` try fresh ones."""
 
 
 simulate_once = cache(simulate_seed)
@@ -55,8 +39,8 @@ def test_a_restored_member_does_not_start_the_claim_that_it_had_lost() -> None:
     assert isinstance(outcome, Outcome), outcome
 
 
-@pytest.mark.parametrize("seed", select_seeds())
-def test_rotating_seeds_pass(seed: int) -> None:
+@pytest.mark.parametrize("seed", SMALL_SEEDS)
+def test_small_seeds_pass(seed: int) -> None:
     outcome = try_seed(seed, simulate=simulate_seed)
     assert isinstance(outcome, Outcome), outcome
 

@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 from coterie.actions.runner.containers import engine as engine_module
 from coterie.actions.runner.containers.engine import Engine, find_engine
+from support.private_host import has_private_containers
 from support.tools import report_missing_privilege, report_missing_tool, require_tool
 
 IMAGE = "localhost/coterie-test:1"
@@ -21,10 +22,12 @@ PROBE_S_MAX = 30.0
 
 @cache
 def require_container_engine() -> Engine:
-    """Return the container engine, after importing IMAGE if necessary."""
-    require_tool("podman", "docker")
-    if not any(map(_is_responding, ("podman", "docker"))):
-        report_missing_privilege("neither `podman info` nor `docker info` succeeds")
+    """Return Podman, after importing IMAGE if necessary. Docker's daemon would keep images and rules on the host."""
+    require_tool("podman")
+    if not has_private_containers():
+        report_missing_privilege("root's containers need slirp4netns and namespaces, to leave the host unchanged")
+    if not _is_responding("podman"):
+        report_missing_privilege("`podman info` fails")
     engine = find_engine("auto")
     if subprocess.run([engine.program, "image", "inspect", IMAGE], capture_output=True).returncode:
         command = [engine.program, "import", "-", IMAGE]
@@ -55,8 +58,6 @@ def share_podman_probes() -> Generator[None]:
 
 def _is_responding(program: str) -> bool:
     """Query the engine directly, so that a bug in `find_engine` fails tests instead of skipping them."""
-    if shutil.which(program) is None:
-        return False
     return subprocess.run([program, "info"], capture_output=True, timeout=PROBE_S_MAX).returncode == 0
 
 

@@ -17,6 +17,7 @@ from coterie_protocols.errors import UserError
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.preloaded import ForkedCommand
 from support.real_daemon import COMMAND_S_MAX, LOOPBACK, SETTINGS, START_S_MAX, make_isolated_env, until
+from support.tiers import require_marker
 
 CONFIRMING_COMMANDS = ("coterie peer remove", "coterie leave", "--force")
 """The commands that ask for confirmation in a terminal. The user agrees."""
@@ -57,6 +58,7 @@ class Shell:
     _children: list[ForkedCommand] = field(default_factory=list[ForkedCommand])
 
     def __post_init__(self) -> None:
+        require_marker("daemons", "starts a daemon")
         self.home.mkdir(exist_ok=True)
         config = self.home / "coterie.yaml"
         settings = {**SETTINGS, **OFFLINE_SETTINGS, "listen": [LOOPBACK], "name": self.home.name}

@@ -17,6 +17,7 @@ import yaml
 
 from support.git_repository import ENVIRON
 from support.real_daemon import COMMAND_S_MAX, LOOPBACK, make_isolated_env
+from support.tiers import require_marker
 
 DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"as `(?P<path>\S+)`:\n\n```\w+\n(?P<text>.*?)```|```console\n(?P<session>.*?)```", re.DOTALL)
@@ -36,6 +37,7 @@ class Machine:
     """A home directory, and a shell's working directory in it."""
 
     def __init__(self, home: Path, overrides: Mapping[str, object]) -> None:
+        require_marker("daemons", "starts a daemon")
         self.home = self.directory = home
         self.variables: dict[str, str] = {}
         settings = home / ".config/coterie/coterie.yaml"
@@ -46,6 +48,7 @@ class Machine:
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = {**make_isolated_env(self.home), **ENVIRON, "HOME": str(self.home), "PATH": path}
+        environment["COTERIE_SOCKET"] = str(self.home / "s")
         return subprocess.run(
             ["bash", "-c", command],
             cwd=self.directory,

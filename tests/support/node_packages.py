@@ -1,4 +1,4 @@
-"""Installs third-party packages that tests use as oracles and clients, once and outside the source tree."""
+"""Installs third-party packages that tests use as oracles and clients, once for each virtual environment."""
 
 import fcntl
 import hashlib
@@ -9,14 +9,16 @@ import sys
 from functools import cache
 from pathlib import Path
 
+from support.tiers import require_marker
 from support.tools import report_missing_tool, require_tool
 
 INSTALL_S_MAX = 300.0
+PUBLISHED_BEFORE = "2027-01-01"
+"""Pins the indirect dependencies, so that a new release of one cannot fail a commit."""
 
 
 def get_cache_dir() -> Path:
-    base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
-    return Path(base) / "coterie-tests"
+    return Path(sys.prefix, "share", "test-tools")
 
 
 @cache
@@ -25,12 +27,14 @@ def install_node_packages(*packages: str) -> Path:
     require_tool("node")
     require_tool("npm")
     command = ("npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error")
-    return _install_cached(command, packages, {"package.json": '{"private": true, "type": "module"}'})
+    files = {"package.json": '{"private": true, "type": "module"}', ".npmrc": f"before={PUBLISHED_BEFORE}"}
+    return _install_cached(command, packages, files)
 
 
 @cache
 def install_python_program(package: str, name: str) -> Path:
     """Install a Python package, given as `name==version`, and return the path of its program `name`."""
+    require_marker("system", f"downloads {package}")
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".")
     return _install_cached(command, (package,), {}) / "bin" / name
 

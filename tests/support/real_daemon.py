@@ -19,7 +19,9 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Client, Document
 from coterie.client.calls.connection import RequestRejected
 from coterie_protocols.errors import UserError
+from support.environment import NO_SOCKET
 from support.preloaded import ForkedCommand
+from support.tiers import require_marker
 
 START_S_MAX = 90.0
 STOP_S_MAX = 30.0
@@ -28,9 +30,10 @@ POLL_INTERVAL_S = 0.05
 POLL_INTERVAL_S_MAX = 0.25
 _POLL_BACKOFF = 1.1
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
+SHORT_LEASE = {"lease_s": 3.0}
+"""For tests of failover only. On a busy machine, a daemon can miss a renewal, and its job then starts again."""
 SETTINGS = {
-    # Short enough to observe a failover, but long enough to renew leases on a machine that is busy with other tests.
-    "lease_s": 3.0,
+    "lease_s": 60.0,
     "presence_interval_s": 1.0,
     "stagger_s": 0.2,
     "grace_s": 1.0,
@@ -60,9 +63,13 @@ class ProcessResult:
 def make_isolated_env(home: Path) -> dict[str, str]:
     """Return an environment for test processes that is isolated from the user's own daemon and proxy."""
     removed = ("COTERIE_", "XDG_", "HTTPS_PROXY", "https_proxy")
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(removed)}
-    engine = os.environ.get("COTERIE_CONTAINER_ENGINE", "auto")  # see support/environment.py
-    return {**inherited, "HOME": str(home), "COTERIE_CONTAINER_ENGINE": engine}
+    env = {name: value for name, value in os.environ.items() if not name.startswith(removed)}
+    env["HOME"] = str(home)
+    env["COTERIE_CONTAINER_ENGINE"] = os.environ.get("COTERIE_CONTAINER_ENGINE", "auto")  # see support/environment.py
+    env["COTERIE_SOCKET"] = NO_SOCKET
+    if "XDG_RUNTIME_DIR" in os.environ:  # without it, Podman uses the directory of the user's own containers
+        env["XDG_RUNTIME_DIR"] = os.environ["XDG_RUNTIME_DIR"]
+    return env
 
 
 def run_coterie(*arguments: str | Path, socket: Path | None = None, home: Path = Path("/nonexistent")) -> ProcessResult:
@@ -116,6 +123,7 @@ class DaemonProcess:
 
     def start(self) -> "DaemonProcess":
         """Start the daemon without waiting for it to be ready."""
+        require_marker("daemons", "starts a daemon")
         config = self.data_dir.parent / f"{self.data_dir.name}.yaml"
         listen = {"listen": [self.listen]} if self.listen else {}
         config.write_text(json.dumps({**SETTINGS, **listen, **self.settings}))

@@ -7,6 +7,8 @@ import pytest
 
 from support.tools import REQUIRE_TOOLS_VARIABLE, require_tool, run_privileged
 
+pytestmark = pytest.mark.system
+
 OUTCOMES = (pytest.skip.Exception, pytest.fail.Exception)
 
 

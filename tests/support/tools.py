@@ -2,17 +2,23 @@
 
 Without the tool the test is skipped. If `REQUIRE_TEST_TOOLS` is set, as it is by `.ci/run`, the test fails instead, so
 that a broken installation cannot go unnoticed. The same applies to privileges that root normally has, such as mounting.
-For a feature that depends on the kernel or the file system, use `pytest.skip`.
+For a feature that depends on the kernel or the file system, use the marker `system` and `pytest.skip`.
 """
 
+import ctypes
 import os
 import shutil
 import subprocess
+from functools import cache
 from typing import Final, NoReturn
 
 import pytest
 
+from support.tiers import require_marker
+from support.without_sandbox import LANDLOCK_CREATE_RULESET
+
 REQUIRE_TOOLS_VARIABLE: Final = "REQUIRE_TEST_TOOLS"
+_LANDLOCK_GET_VERSION: Final = 1
 
 
 def report_missing_tool(reason: str) -> NoReturn:
@@ -27,6 +33,7 @@ def require_tool(*alternatives: str) -> str:
 
     The marker `@pytest.mark.needs_tool(...)` calls this before the test's fixtures are set up.
     """
+    require_marker("needs_tool", f"needs {' or '.join(alternatives)}")
     for program in alternatives:
         if path := shutil.which(program):
             return path
@@ -42,6 +49,25 @@ def report_missing_privilege(reason: str) -> NoReturn:
 
 def run_privileged(*command: str | os.PathLike[str]) -> None:
     """Run a command that prepares a test and that root is expected to be able to run."""
+    require_marker("system", "needs privileges")
     process = subprocess.run([require_tool(str(command[0])), *command[1:]], capture_output=True, text=True)
     if process.returncode:
         report_missing_privilege(f"{command[0]} failed: {process.stderr.strip()}")
+
+
+def require_sandbox() -> None:
+    """Implement the marker `needs_sandbox`."""
+    if reason := _find_sandbox_obstacle():
+        report_missing_tool(reason)
+
+
+@cache
+def _find_sandbox_obstacle() -> str:
+    """Ask the kernel directly, so that a bug in Coterie's own probe fails tests instead of skipping them."""
+    command = [require_tool("unshare"), "--map-root-user", "--pid", "--fork", "--mount-proc", "true"]
+    process = subprocess.run(command, capture_output=True, text=True)
+    if process.returncode:
+        return f"user namespaces are not available: {process.stderr.strip()}"
+    if ctypes.CDLL(None).syscall(LANDLOCK_CREATE_RULESET, None, 0, _LANDLOCK_GET_VERSION) < 1:
+        return "Landlock is not available"
+    return ""

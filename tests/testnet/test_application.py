@@ -85,7 +85,7 @@ def test_the_example_is_tested_built_and_deployed_twice_at_once(has_image, top, 
     owned = [home / "data", *(home / f"{name}.git" for name in NAMES)]
     subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", *owned], check=True)
     os.chown(home, ordinary_user.NOBODY, ordinary_user.NOBODY)
-    settings = {"isolation": "bwrap", "lease_s": 30.0, "repository_interval_s": 1, "action_url": ""}
+    settings = {"isolation": "bwrap", "repository_interval_s": 1, "action_url": ""}
     settings |= OFFLINE_SETTINGS | {"slots": 1 if has_image else 2}
     daemon = DaemonProcess(home / "data", wrapper=ordinary_user.build_wrapper(tmp_path), settings=settings)
     with ExitStack() as stack:

@@ -62,7 +62,7 @@ def configure_podman(directory: Path) -> dict[str, str]:
 def test_the_default_recipe_has_the_common_commands(tmp_path: Path) -> None:
     (tmp_path / "it.yml").write_text(WORKFLOW)
     init_coterie(tmp_path / "data", "recipe")
-    settings = {"isolation": "bwrap", "lease_s": 60.0, **OFFLINE_SETTINGS}
+    settings = {"isolation": "bwrap", **OFFLINE_SETTINGS}
     daemon = DaemonProcess(tmp_path / "data", settings=settings, env={"COTERIE_CONTAINER_ENGINE": "none"})
     with kill_on_exit(daemon.start()), TemporaryDirectory(dir="/tmp") as name:  # Podman needs a short path
         env = {**make_isolated_env(tmp_path), **configure_podman(Path(name)), "COTERIE_SOCKET": str(daemon.socket)}

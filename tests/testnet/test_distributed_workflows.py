@@ -13,7 +13,7 @@ from coterie.client.run import Run, RunFailed
 from coterie.engine.distributed.document import read_outputs, read_results
 from coterie.engine.files.reader import read_workflow_text
 from coterie_protocols.errors import UserError
-from support.real_daemon import ThreeDaemonCluster, until
+from support.real_daemon import SHORT_LEASE, ThreeDaemonCluster, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 
@@ -151,13 +151,21 @@ def test_unsupported_steps_are_rejected_with_all_reasons(cluster: EtlCluster, tm
         client.submit(file, placement="job")
 
 
+@pytest.fixture
+def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtlCluster]:
+    """A cluster for a test that kills one of its daemons."""
+    cluster = EtlCluster(tmp_path_factory.mktemp("failover"), **SHORT_LEASE)
+    with kill_on_exit(*cluster.daemons):
+        yield cluster
+
+
 def test_job_placement_distributes_steps_and_survives_a_killed_peer(
-    cluster: EtlCluster, tree: Path, tmp_path: Path
+    own_cluster: EtlCluster, tree: Path, tmp_path: Path
 ) -> None:
-    run = cluster.submit(tree, "job", {"folder": str(tmp_path)}).id
+    run = own_cluster.submit(tree, "job", {"folder": str(tmp_path)}).id
     (first,) = until(lambda: read_keys(tmp_path), bool, RUN_S_MAX)
-    holder = next(daemon for daemon in cluster.daemons if daemon.data_dir.name == first[2])
-    survivor = next(daemon for daemon in cluster.daemons if daemon is not holder)
+    holder = next(daemon for daemon in own_cluster.daemons if daemon.data_dir.name == first[2])
+    survivor = next(daemon for daemon in own_cluster.daemons if daemon is not holder)
     held = survivor.wait_for_run(
         run, lambda it: any(job["id"] == "slow" and job["peer"] for job in it["jobs"]), RUN_S_MAX
     )

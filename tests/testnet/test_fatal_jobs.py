@@ -19,7 +19,7 @@ WORKFLOW = "on: push\njobs: {deadly: {runs-on: ubuntu-latest, steps: [{run: echo
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
     """Three daemons with leases long enough for a killed daemon to restart and report its crash."""
-    cluster = ThreeDaemonCluster(tmp_path, lease_s=60.0)
+    cluster = ThreeDaemonCluster(tmp_path)
     try:
         yield cluster
     finally:

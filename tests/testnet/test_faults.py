@@ -237,6 +237,7 @@ def test_corrupt_store_is_reported_at_startup(home: Path) -> None:
 # -- crashes --
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_killed_daemon_loses_no_runs_and_finishes_them_after_restart(home: Path, tmp_path: Path) -> None:
     text = """
 on: push

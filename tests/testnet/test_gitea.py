@@ -135,6 +135,7 @@ def wait_for_value(fetch: Callable[[], object], expected: object) -> None:
     until(fetch, lambda value: value == expected, WAIT_S_MAX)
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_two_repositories_through_pull_requests_rotation_and_failover(
     gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path
 ) -> None:
@@ -219,6 +220,7 @@ def check_failover(gitea: GiteaServer, one: DaemonProcess, two: DaemonProcess, a
     assert get_repository(survivor, "shop")["state"] == "active"
 
 
+@pytest.mark.usefixtures("short_leases")
 @pytest.mark.nightly
 def test_a_scheduled_scraper_commits_while_machines_are_killed_in_turn(
     gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path

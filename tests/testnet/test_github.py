@@ -64,6 +64,7 @@ def get_commit_states(github: FakeForge, name: str) -> list[str]:
         return list({status["sha"]: status["state"] for status in statuses}.values())
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_each_push_runs_exactly_once_when_the_poller_is_killed(github: FakeForge, tmp_path: Path) -> None:
     settings = {
         "public_network": False,

@@ -31,6 +31,7 @@ def wait_for_listener(daemons: list[DaemonProcess], scale_set: FakeScaleSet) -> 
     )
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_each_job_gets_one_runner_when_the_listener_is_killed(tmp_path: Path, scale_set: FakeScaleSet) -> None:
     program = install_fake_runner(tmp_path / "program", job_s=0.3)
     cluster = ThreeDaemonCluster(tmp_path, github={"runners": ["acme"], "runner_dir": str(program)})

@@ -56,7 +56,7 @@ def top() -> Iterator[Path]:
 def start_machine(stack: ExitStack, home: Path, ids_dir: Path, system: Path | None = None) -> DaemonProcess:
     subprocess.run(["chown", "-R", f"{ordinary_user.NOBODY}:{ordinary_user.NOBODY}", home], check=True)
     ids_dir.mkdir()
-    settings = {"isolation": "bwrap", "lease_s": 30.0, "labels": [home.name], **OFFLINE_SETTINGS}
+    settings = {"isolation": "bwrap", "labels": [home.name], **OFFLINE_SETTINGS}
     env = {"PATH": other_debian.PATH if system else os.environ["PATH"], "COTERIE_CONTAINER_ENGINE": "none"}
     wrapper = ordinary_user.build_wrapper(ids_dir, system)
     daemon = DaemonProcess(home / home.name, wrapper=wrapper, settings=settings, env=env)

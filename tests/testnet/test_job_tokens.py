@@ -376,6 +376,7 @@ jobs:
     assert titles == {"first", "second", "third"}
 
 
+@pytest.mark.usefixtures("short_leases")
 @pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
 def test_a_scheduled_scraper_commits_ten_times_while_machines_are_killed_in_turn(tmp_path, gitea, monkeypatch):

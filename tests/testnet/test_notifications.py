@@ -65,6 +65,7 @@ def run_ci(daemon: DaemonProcess, directory: Path, code: int) -> str:
     return run
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_target_is_notified_once_per_change_when_the_notifier_is_killed(hook: FakeWebhook, tmp_path: Path) -> None:
     settings = {"public_network": False, "local_discovery": False, "port_mapping": False}
     cluster = ThreeDaemonCluster(tmp_path, **settings, notify=[{"url": hook.url, "secret": SECRET}])

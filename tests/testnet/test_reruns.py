@@ -49,6 +49,7 @@ def cluster(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
         cluster.kill()
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_rerun_skips_successful_jobs_when_a_daemon_is_killed(cluster: ThreeDaemonCluster, tmp_path: Path) -> None:
     file, ran = tmp_path / "flow.yml", tmp_path / "ran"
     file.write_text(FLOW.replace("HERE", str(tmp_path)))

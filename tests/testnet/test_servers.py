@@ -21,6 +21,7 @@ def wait_for_voters(daemon: DaemonProcess, *expected: str) -> None:
     until(get_names, lambda names: names == sorted(expected), START_S_MAX)
 
 
+@pytest.mark.usefixtures("short_leases")
 @pytest.mark.daemons
 @pytest.mark.nightly
 def test_all_releases_agree_that_the_servers_vote(tmp_path: Path) -> None:

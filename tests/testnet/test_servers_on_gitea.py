@@ -48,6 +48,7 @@ def approve_as_person(gitea: GiteaServer, url: str, run: str) -> None:
         assert response.is_success, response.text
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_a_team_deploys_while_laptops_sleep_and_any_server_is_down(
     tmp_path: Path,
     hook: FakeWebhook,  # noqa: F811

@@ -29,6 +29,7 @@ jobs:
 """
 
 
+@pytest.mark.usefixtures("short_leases")
 @pytest.mark.parametrize(("command", "has_app"), [("add", True), ("migrate", True), ("migrate", False)])
 def test_a_server_replaces_the_machine_that_shared(tmp_path: Path, command: str, has_app: bool) -> None:
     with serve_forge(FakeForge()) as github:

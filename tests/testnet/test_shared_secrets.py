@@ -56,6 +56,7 @@ def read_commit_log(daemon: DaemonProcess, commit: str) -> str:
     return run_command(daemon, "workflow", "logs", run)
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_a_rotated_secret_survives_a_failover_and_failures_reach_the_pull_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -190,6 +190,7 @@ def run_command(daemon: DaemonProcess, *arguments: str) -> str:
     return result.stdout
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_a_person_reruns_approves_and_rolls_back_while_a_member_fails(
     chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

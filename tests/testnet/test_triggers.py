@@ -44,6 +44,7 @@ def wait_for_runs(daemon: DaemonProcess, count: int) -> list[Document]:
     return finished
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_push_runs_once_and_registration_survives_a_killed_daemon(cluster: ThreeDaemonCluster, tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI, "what": "first\n"})

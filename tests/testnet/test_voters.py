@@ -26,6 +26,7 @@ def wait_for_voters(daemon: DaemonProcess, *reachable: bool) -> None:
     until(get_states, lambda states: states == sorted(reachable), START_S_MAX)
 
 
+@pytest.mark.usefixtures("short_leases")
 @pytest.mark.daemons
 def test_fencing_tokens_increase_across_a_restore_and_a_forced_change(tmp_path: Path) -> None:
     file, archive = tmp_path / "ship.yml", tmp_path / "one.tar.gz"

@@ -122,6 +122,7 @@ def test_task_is_retried_when_its_worker_is_killed(
     assert task.wait(WAIT_S).output == "done"
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_task_is_retried_when_its_workers_daemon_is_killed(pair: tuple[DaemonProcess, DaemonProcess]) -> None:
     one, two = pair
     task = Client(one.socket).submit_task("precious", tags=["x"])

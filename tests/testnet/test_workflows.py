@@ -69,6 +69,7 @@ def are_artifacts_replicated(run: str, cluster: ThreeDaemonCluster, producer: Da
     return bool(blobs) and all(any((other / "blobs" / blob[-2:] / blob).exists() for other in others) for blob in blobs)
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_deferred_matrix_downloads_the_artifact_of_a_killed_peer(cluster: ThreeDaemonCluster, tmp_path: Path) -> None:
     run = cluster.founder.submit(write_workflow(tmp_path, "matrix", MATRIX))
     paused = cluster.founder.wait_for_run(
@@ -87,6 +88,7 @@ def test_deferred_matrix_downloads_the_artifact_of_a_killed_peer(cluster: ThreeD
     survivor.assert_store_valid()
 
 
+@pytest.mark.usefixtures("short_leases")
 def test_concurrency_group_spans_peers_and_survives_a_killed_holder(
     cluster: ThreeDaemonCluster, tmp_path: Path
 ) -> None:

@@ -152,7 +152,7 @@ def test_warns_about_a_missing_secret(project: Project) -> None:
 
 def test_exits_quietly_on_a_closed_pipe(project: Project, tmp_path: Path) -> None:
     project.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: seq 100000}]}}")
-    command = f"{sys.executable} -m coterie.cli workflow run {project.file} | head -1"
+    command = f"{sys.executable} -m coterie.cli workflow run {project.file} --isolation host | head -1"
     environment = {**os.environ, "XDG_STATE_HOME": str(tmp_path / "state")}
     process = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False, env=environment)
     assert (process.stdout, process.stderr) == ("a | ▸ Run seq 100000\n", "")

@@ -13,7 +13,7 @@ from support.cli_runner import run_command
 @pytest.fixture(autouse=True)
 def _no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    for name in ("COTERIE_CONFIG", "COTERIE_CONTAINER_ENGINE"):  # CI sets the latter
+    for name in ("COTERIE_CONTAINER_ENGINE", "COTERIE_SOCKET"):  # see support/environment.py
         monkeypatch.delenv(name, raising=False)
 
 

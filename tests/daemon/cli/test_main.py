@@ -202,11 +202,12 @@ def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None
         f"atexit.register(lambda: print([m for m in {heavy!r} if m in sys.modules], file=sys.stderr))\n"
         "main(['run', 'ci.yml'])"
     )
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
+    environment = {name: value for name, value in os.environ.items() if name != "COTERIE_CONTAINER_ENGINE"}
     environment |= {"XDG_STATE_HOME": str(tmp_path / "state"), "XDG_CONFIG_HOME": str(tmp_path)}
     command = [sys.executable, "-c", code]
     process = subprocess.run(command, capture_output=True, text=True, env=environment, cwd=tmp_path, check=False)
-    assert (process.returncode, process.stderr.strip()) == (0, "[]")
+    assert process.returncode == 0, process.stderr
+    assert process.stderr.splitlines()[-1] == "[]"  # a machine with a weaker sandbox warns first
 
 
 def test_closed_pipe_is_not_an_error(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
@@ -233,7 +234,7 @@ LATIN = {**os.environ, "PYTHONIOENCODING": "latin-1", "PYTHONUTF8": "0"}
 def test_latin_1_terminal_gets_fallback_symbols(tmp_path: Path) -> None:
     text = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: echo é 日}]}}"
     (tmp_path / "ci.yml").write_text(text, "utf-8")
-    command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "ci.yml"]
+    command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "ci.yml", "--isolation", "host"]
     env = {**LATIN, "XDG_STATE_HOME": str(tmp_path / "state")}
     process = subprocess.run(command, capture_output=True, env=env, cwd=tmp_path, check=False)
     assert process.returncode == 0, process.stderr

@@ -58,7 +58,7 @@ def tree(tmp_path: Path) -> Path:
 
 
 def run(tree: Path, path: str = os.environ["PATH"]) -> None:
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
+    inherited = {name: value for name, value in os.environ.items() if name != "COTERIE_CONTAINER_ENGINE"}
     directories = {"XDG_STATE_HOME": str(tree.parent / "state"), "XDG_CONFIG_HOME": str(tree.parent / "config")}
     environment = {**inherited, **directories, "PATH": path}
     subprocess.run([sys.executable, "-c", PROGRAM], cwd=tree, env=environment, check=True, stdout=subprocess.DEVNULL)

@@ -1,5 +1,6 @@
 """Tests for parsing engine workflow files and reporting their errors."""
 
+import itertools
 import json
 from functools import partial
 from pathlib import Path
@@ -361,15 +362,20 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
         read_workflow_file(tmp_path / "big.yml")
 
 
+DOCUMENT_NUMBERS = itertools.count(100)
+
+
 def make_large_document(count: int) -> dict[str, Any]:
+    """Return a document with new step IDs, so that no earlier test has put its templates into the cache."""
+    prefix = f"s{next(DOCUMENT_NUMBERS)}_"
     steps: dict[str, Any] = {}
     for n in range(count):
-        steps[f"s{n}"] = {
+        steps[f"{prefix}{n}"] = {
             "type": "http",
             "name": f"Step {n}",
-            "needs": [f"s{n - 1}"] if n else [],
+            "needs": [f"{prefix}{n - 1}"] if n else [],
             "url": "http://127.0.0.1/${{ inputs.path }}",
-            "query": {"page": n, "before": f"${{{{ steps.s{n - 1}.result.id }}}}" if n else "0"},
+            "query": {"page": n, "before": f"${{{{ steps.{prefix}{n - 1}.result.id }}}}" if n else "0"},
             "timeout": "30s",
             "retry": {"max_attempts": 3, "base_delay": "1s"},
             "resources": {"cpu": 1, "memory": "64MB"},

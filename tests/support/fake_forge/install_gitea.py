@@ -101,7 +101,7 @@ def extract_client_description(package: str) -> dict[str, Any]:
             "answers": {"2XX": items if return_type[1] or "{filepath}" in path else schema},
         }
     metadata = importlib.metadata.metadata(package)
-    license_name = metadata["License"] or metadata["License-Expression"]
+    license_name = metadata.get("License") or metadata["License-Expression"]
     license_text = f"{metadata['Name']} {metadata['Version']}, {license_name}: {metadata['Summary']}"
     return {"licence": license_text, "routes": routes, "schemas": schemas}
 
@@ -110,7 +110,7 @@ if __name__ == "__main__":
     with TemporaryDirectory() as directory:
         (requirements := Path(directory, "requirements.txt")).write_text(REQUIREMENTS)
         pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "-qq", "install", "--target", directory]
-        options = ["--require-hashes", "--no-deps", "--no-compile", "-r", requirements]
+        options = ["--require-hashes", "--no-deps", "--no-compile", "--no-cache-dir", "-r", requirements]
         subprocess.run([*pip, *options], check=True, timeout=DOWNLOAD_S_MAX)
         sys.path.append(directory)
         GITEA_DIR.mkdir(parents=True, exist_ok=True)

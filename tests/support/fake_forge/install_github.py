@@ -1,15 +1,16 @@
 """Installs what GitHub publishes about its API as npm packages, under the MIT license, for the fake and the tests."""
 
+import base64
+import hashlib
 import json
 import re
-import shutil
-import subprocess
 import sys
 import tarfile
-from pathlib import Path
-from tempfile import TemporaryDirectory
+from io import BytesIO
 from typing import Any
+from urllib.request import urlopen
 
+from coterie.actions.runner.job_helpers.setup.npm_registry import find_registry
 from support.fake_forge.descriptions import GITHUB_DIR
 from support.fake_forge.install_gitea import DOWNLOAD_S_MAX, parse_routes, strip_documentation
 
@@ -46,15 +47,27 @@ POST /repos/{owner}/{repo}/issues/comments/{comment_id}/reactions
 GET /repos/{owner}/{repo}/collaborators/{username}/permission
 GET /orgs/{org}/teams/{team_slug}, GET /orgs/{org}/teams/{team_slug}/memberships/{username}
 """
+CHECKSUMS = {
+    "openapi": "KIpEIm6oND1tyTT3m/xyJZVJuduifs9BKLevaIjm+MBheg4ossTzLrx2leNgJoXccoIx5SjGGH/Esu/yecjirg==",
+    "graphql-schema": "PBlyNm5nXoz69XMBygjaotDtUQiv+ekLfDB4ixrpc+8KZ3zLyi8rlTmkx0EQhsTyYJZVKMBAu4+wxPssnvRRHQ==",
+    "webhooks-examples": "De6U3XB6O3DtCa7bKgCMzTHdeopqqZ6SNivMYJnK65ierKL1AnNIA0tkRYCRS7lwGT792d+Ps1WbfHlso6MynQ==",
+}
+"""The SHA-512 of each archive, as `npm view PACKAGE dist.integrity` prints it."""
 
 
-def download(package: str, member: str) -> bytes:
-    """Return one file of an npm package. Nothing in the package runs."""
-    with TemporaryDirectory() as directory:
-        command = ["npm", "pack", "--loglevel=error", package]
-        subprocess.run(command, cwd=directory, check=True, stdout=subprocess.DEVNULL, timeout=DOWNLOAD_S_MAX)
-        with tarfile.open(next(Path(directory).iterdir()), "r|gz") as archive:
-            return archive.extractfile(next(item for item in archive if item.name == f"package/{member}")).read()
+def download(name: str, version: str, member: str) -> bytes:
+    """Return one file of the npm package `@octokit/NAME`. This needs no npm, and nothing in the package runs."""
+    registry, _ = find_registry()
+    url = f"{registry}/@octokit/{name}/-/{name}-{version}.tgz"
+    try:
+        with urlopen(url, timeout=DOWNLOAD_S_MAX) as response:
+            content = response.read()
+    except OSError as error:
+        sys.exit(f"error: cannot download {url}: {error}\nhint: to use a mirror, set NPM_CONFIG_REGISTRY")
+    if hashlib.sha512(content).digest() != base64.b64decode(CHECKSUMS[name]):
+        sys.exit(f"error: {url} does not match its checksum\nhint: check your proxy and NPM_CONFIG_REGISTRY")
+    with tarfile.open(fileobj=BytesIO(content), mode="r:gz") as archive:
+        return archive.extractfile(next(item for item in archive if item.name == f"package/{member}")).read()
 
 
 def trim_description(description: dict[str, Any]) -> dict[str, Any]:
@@ -93,13 +106,11 @@ def trim_description(description: dict[str, Any]) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    if shutil.which("npm") is None:
-        sys.exit("error: the tests need npm to install GitHub's API descriptions; install Node.js")
-    rest = trim_description(json.loads(download("@octokit/openapi@24.0.0", "generated/api.github.com.json")))
+    rest = trim_description(json.loads(download("openapi", "24.0.0", "generated/api.github.com.json")))
     files = {
         "github.json": json.dumps(rest).encode(),
-        "schema.graphql": download("@octokit/graphql-schema@16.0.0", "schema.graphql"),
-        "webhooks.json": download("@octokit/webhooks-examples@7.6.1", "api.github.com/index.json"),
+        "schema.graphql": download("graphql-schema", "16.0.0", "schema.graphql"),
+        "webhooks.json": download("webhooks-examples", "7.6.1", "api.github.com/index.json"),
     }
     GITHUB_DIR.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():

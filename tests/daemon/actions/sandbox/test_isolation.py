@@ -135,9 +135,9 @@ async def test_system_changes_by_root_are_private_to_the_job(tmp_path: Path) -> 
 
 
 async def test_sandbox_works_without_overlay_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "coterie.actions.sandbox.isolation.isolation._SYSTEM_DIRS", ("/proc",)
-    )  # /proc cannot be the base of an overlay.
+    # /proc cannot be the base of an overlay. Root and ordinary users have separate lists.
+    for module in ("isolation", "rootless_overlay"):
+        monkeypatch.setattr(f"coterie.actions.sandbox.isolation.{module}._SYSTEM_DIRS", ("/proc",))
     harness = make_harness(tmp_path, "bwrap")
     await run_script(harness, "if touch /usr/x; then exit 1; fi")
     assert "Isolation: bwrap" in harness.log.lines
@@ -218,6 +218,7 @@ async def test_steps_cannot_hijack_the_supervisor(tmp_path: Path, level: Level) 
     assert "taken" not in log
 
 
+@pytest.mark.needs_tool("curl")
 @pytest.mark.parametrize("level", ["landlock", "host"])
 async def test_control_socket_rejects_steps(tmp_path: Path, level: Level) -> None:
     with serve_fake_daemon(FakeDaemon(), tmp_path) as path:
@@ -231,6 +232,7 @@ async def test_control_socket_rejects_steps(tmp_path: Path, level: Level) -> Non
     assert "coterie.status/1" not in log
 
 
+@pytest.mark.needs_tool("curl")
 @pytest.mark.parametrize("level", ["landlock", "host"])
 async def test_dashboard_rejects_steps(tmp_path: Path, level: Level) -> None:
     """Steps can connect to the port, but they have no token and cannot request one."""
@@ -345,7 +347,10 @@ async def test_a_missing_private_network_is_reported_unless_it_was_chosen(
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": "fedora"})
     async with make_harness(tmp_path, level, network=network).jobs.prepare() as isolation:
         assert ("no private network" in isolation.loss) == is_reported
-        assert isolation.remedy.startswith("dnf install slirp4netns nftables; then restart") == is_reported
+        assert (
+            isolation.remedy.removeprefix("sudo ").startswith("dnf install slirp4netns nftables; then restart")
+            == is_reported
+        )
 
 
 @pytest.mark.parametrize(
@@ -413,6 +418,7 @@ async def test_later_sandbox_failure_releases_the_task(
 ) -> None:
     harness = make_harness(tmp_path, "walled")
     async with harness.jobs.prepare():
+        await harness.run_steps("- run: 'true'")  # an ordinary user's first job also probes the overlays
         broken_group = ControlGroup(procs_files=(cgroup_file,))
         monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(broken_group))
         assert (await harness.run_steps("- run: 'true'")).status == "success"  # its supervisor was prepared earlier

@@ -51,7 +51,8 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         (top / "etc/private/file").write_text("key")
         for name in ("own", "own/tmp", "layers"):
             (top / name).mkdir()
-            os.chown(top / name, NOBODY, NOBODY)
+            if os.geteuid() == 0:
+                os.chown(top / name, NOBODY, NOBODY)
         monkeypatch.setattr(rootless_overlay, "_CONFIG_DIR", f"{top}/etc")
         monkeypatch.setattr(rootless_overlay, "DPKG_STATUS", top / "status")
         yield top

@@ -22,6 +22,7 @@ def parents(monkeypatch: pytest.MonkeyPatch) -> dict[int, int]:
     table = {DAEMON: 1, SHELL: 1, CLIENT: SHELL, 1: 0}
     monkeypatch.setattr(tracking, "read_process_state", lambda pid: (table[pid], pid) if pid in table else None)
     monkeypatch.setattr(tracking, "_read_command_line", lambda _: [])
+    hide(monkeypatch)
     return table
 
 

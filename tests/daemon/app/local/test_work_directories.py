@@ -3,6 +3,8 @@
 import os
 from pathlib import Path
 
+import psutil
+
 from coterie.actions.sandbox.workspace import TRASH_DIR
 from coterie.app.local.execute import lock_work_dir
 
@@ -23,9 +25,11 @@ def test_concurrent_runs_get_separate_directories(tmp_path: Path) -> None:
 def test_trash_is_removed_by_a_background_process(tmp_path: Path) -> None:
     stale_trash = tmp_path / f"{TRASH_DIR}-1"
     stale_trash.mkdir()
+    earlier_children = set(psutil.Process().children())
     with lock_work_dir(tmp_path) as work_dir:
         (work_dir / TRASH_DIR / "workspace").mkdir(parents=True)
     assert list(work_dir.iterdir()) == []
-    _, status = os.waitpid(-1, 0)
+    [cleaner] = set(psutil.Process().children()) - earlier_children
+    _, status = os.waitpid(cleaner.pid, 0)
     assert status == 0
     assert list(tmp_path.glob(f"{TRASH_DIR}-*")) == []

@@ -26,7 +26,7 @@ def run(directory: Path, command: str, *, without: str) -> tuple[str, list[str]]
     file = directory / "tree/.github/workflows/ci.yml"
     file.parent.mkdir(parents=True)
     file.write_text(WORKFLOW)
-    env = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
+    env = {name: value for name, value in os.environ.items() if name != "COTERIE_CONTAINER_ENGINE"}
     places = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "COTERIE_DATA_DIR", "COTERIE_SOCKET")
     env |= {name: str(directory / name) for name in places} | {"COTERIE_CONTAINER_ENGINE": "none"}
     arguments = [sys.executable, "-c", PROGRAM, without, *command.split()]

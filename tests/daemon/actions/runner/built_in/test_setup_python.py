@@ -128,6 +128,7 @@ with zipfile.ZipFile("own-1-py3-none-any.whl", "w") as wheel:
 """
 
 
+@pytest.mark.usefixtures("python_command")
 async def test_pip_install_and_pip_version_inputs(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     steps = f"""

@@ -146,6 +146,7 @@ async def test_shell_lookup_does_not_block_the_event_loop(
     assert not any(on_event_loop)
 
 
+@pytest.mark.usefixtures("python_command")
 async def test_shells(harness: RunnerHarness) -> None:
     result = await harness.run_steps(
         """
@@ -420,6 +421,7 @@ async def test_empty_image_means_no_container(harness: RunnerHarness) -> None:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.usefixtures("python_command")
 async def test_port_conflict_on_a_shared_network_gets_a_hint(harness: RunnerHarness) -> None:
     listen = "import socket; a, b = socket.socket(), socket.socket(); a.bind(('127.0.0.1', 0)); b.bind(a.getsockname())"
     result = await harness.run_steps(f"""- run: {listen}\n  shell: python""")

@@ -169,10 +169,14 @@ def test_a_missing_program_names_its_package(line: str) -> None:
     assert "apt install ninja-build" in hint
 
 
-def test_a_missing_program_names_this_distributions_command(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("user", "command"), [(0, "dnf"), (1000, "sudo dnf")])
+def test_a_missing_program_names_this_distributions_command(
+    monkeypatch: pytest.MonkeyPatch, user: int, command: str
+) -> None:
+    monkeypatch.setattr("os.geteuid", lambda: user)
     monkeypatch.setattr("platform.freedesktop_os_release", lambda: {"ID": "fedora"})
     [hint] = explain_missing_programs("sh: 1: cmake: not found")
-    assert hint.endswith("run `dnf install cmake` (the name may differ here).")
+    assert hint.endswith(f"run `{command} install cmake` (the name may differ here).")
 
 
 async def test_steps_do_not_inherit_the_umask_of_the_service(tmp_path: Path) -> None:

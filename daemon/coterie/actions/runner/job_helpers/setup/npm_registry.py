@@ -18,13 +18,13 @@ _ABBREVIATED: Final = "application/vnd.npm.install-v1+json, */*;q=0.5"
 
 def list_package_versions(name: str) -> dict[str, Any]:
     """Return the metadata of a package by version. Raise UserError on failure."""
-    registry, authorization = _find_registry()
+    registry, authorization = find_registry()
     return dict(fetch_json(f"{registry}/{name}", authorization, _ABBREVIATED)["versions"])
 
 
 def download_package(name: str, range_: str, directory: Path) -> None:
     """Extract the newest version in a range, without its dependencies. Raise UserError on failure."""
-    (registry, authorization), versions = _find_registry(), list_package_versions(name)
+    (registry, authorization), versions = find_registry(), list_package_versions(name)
     if not (matches := filter_versions(filter(None, map(parse_version, versions)), range_, False)):
         raise UserError(f"the npm registry has no {name}@{range_}")
     dist = versions[str(matches[-1])]["dist"]
@@ -34,7 +34,7 @@ def download_package(name: str, range_: str, directory: Path) -> None:
     download_archive(f"{registry}/{name}/-/{name}-{matches[-1]}.tgz", checksum, directory, authorization, algorithm)
 
 
-def _find_registry() -> tuple[str, str]:
+def find_registry() -> tuple[str, str]:
     """Return the registry's URL and the Authorization header, from the settings that the runner gives to npm."""
     file = Path(os.environ.get("NPM_CONFIG_GLOBALCONFIG", ""))
     lines = (line.partition("=") for line in (file.read_text("utf-8") if file.is_file() else "").splitlines())
