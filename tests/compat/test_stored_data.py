@@ -2,6 +2,7 @@
 
 import json
 import os
+import platform
 import sqlite3
 import subprocess
 import sys
@@ -25,6 +26,9 @@ THIRD_FORMAT = [path for path in SECOND_FORMAT if path.name != "data-49ce020.tgz
 """Data from 0.3.0 and later, which adds voters, final results, shared secrets and added repositories."""
 FOURTH_FORMAT = [path for path in THIRD_FORMAT if path.name != "data-c6ffc08.tgz"]
 """Data from 0.4.0 and later, which adds test reports, reused results, deployments and OpenID Connect keys."""
+FIFTH_FORMAT = [path for path in FOURTH_FORMAT if path.name != "data-3e4402d.tgz"]
+"""Data from 0.5.0 and later, which adds servers, shared settings, the values of patterns, and images."""
+LAST_RELEASE = Path(__file__).with_name("data-e10bac1.tgz")
 ORIGINAL_DIR = "/tmp/coterie-compat"
 KEY_SET = ".well-known/jwks.json"
 OFFLINE_SETTINGS = {
@@ -41,7 +45,8 @@ def format_release_id(path):
 
 
 def releases(paths):
-    return pytest.mark.parametrize("release", paths, ids=format_release_id)
+    parameters = [pytest.param(path, marks=pytest.mark.smoke if path == LAST_RELEASE else ()) for path in paths]
+    return pytest.mark.parametrize("release", parameters, ids=format_release_id)
 
 
 class Coterie(NamedTuple):
@@ -156,7 +161,7 @@ def test_final_results_voters_and_shared_secrets_are_preserved(release, open_cot
         assert voters["named"]
         assert [voter["peer"] for voter in voters["voters"]] == [a.client.status()["peer"]]
         secrets = query(daemon, "secret list")["values"]
-        assert [secret["name"] for secret in secrets if secret["is_shared"]] == ["SHARED"]
+        assert [secret["name"] for secret in secrets if secret["is_shared"] and not secret["is_pattern"]] == ["SHARED"]
 
 
 @releases(THIRD_FORMAT)
@@ -191,6 +196,29 @@ def test_failed_tests_reused_results_deployments_and_issuer_keys_are_preserved(r
     )
     assert export.code == 0, export.stderr
     assert (stored / "again" / KEY_SET).read_bytes() == (stored / "public" / KEY_SET).read_bytes()
+
+
+@releases(FIFTH_FORMAT)
+def test_servers_shared_settings_patterns_and_images_are_preserved(release, open_coterie):
+    _, a, b = open_coterie(release)
+    assert [member["name"] for member in a.client.members()["members"] if "server" in member["roles"]] == ["alice"]
+    assert output_contains(a, "https://ci.example.org", "config", "--current", "--json")
+    [secret] = [secret for secret in query(b, "secret list")["values"] if secret["is_pattern"]]
+    assert secret["name"] == "WIDE"
+    assert secret["repository"] == "git.example.org/acme/*"
+    assert output_contains(b, "ubuntu-22.04", "image", "list")
+
+
+@pytest.mark.needs_sandbox
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="the stored image is for x64")
+@releases(FIFTH_FORMAT)
+def test_stored_image_runs_a_job(release, tmp_path):
+    stored = unpack(release, tmp_path)
+    with kill_on_exit(a := DaemonProcess(stored / "a", settings={**OFFLINE_SETTINGS, "isolation": "bwrap"})):
+        a.start().wait_until_ready()
+        run = a.submit(stored / "src/pictured.yml")
+        assert a.wait_until_finished(run, 120)["status"] == "success"
+        assert output_contains(a, "the tiny one", "workflow", "logs", run)
 
 
 @releases(FIRST_FORMAT)  # later releases already have a retention policy
