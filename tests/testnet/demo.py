@@ -5,256 +5,218 @@ The demo uses only the `coterie` command and the control sockets, like any other
 
 import json
 import os
-import queue
-import shlex
-import shutil
+import re
 import signal
 import subprocess
 import sys
 import tempfile
-import threading
+import textwrap
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from datetime import datetime
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from coterie.client.calls.client import Client
+from coterie.actions.sandbox.untrusted_files import create_temporary_tree
+from coterie.client.calls.client import Client, Document
 from coterie_protocols.errors import UserError
 
-PEERS = 3
+MACHINES = 3
+PROGRAM = Path(sys.executable).with_name("coterie")
 WORKFLOW = Path(__file__).resolve().parents[2] / "config" / "examples" / "demo.yml"
 VICTIM_JOB = "simulate"
-KILL_AFTER_LINE = "simulated 3 of 10"
-DEMO_S_MAX = 180.0
-COMMAND_S_MAX = 240.0
-AGREE_S_MAX = 60.0
+KILL_AFTER_LINE = b"simulated 3 of 10"
+WAIT_S_MAX = 240.0
 POLL_S = 0.2
-ENDED = frozenset({"success", "failure", "cancelled"})
+COLUMNS = 100
+DAEMON_LOG_LINES = 15
+RANKS = {"1": "nearest", "2": "second nearest", "3": "third nearest"}
+GREEN = "32"
+RED = "1;31"
 
-Run = Mapping[str, Any]
-COLORS = {"success": "32", "failure": "31", "cancelled": "33", "running": "36"}
+
+class DemoFailed(Exception):
+    """Something did not happen that the demo is meant to show."""
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
+class Machine:
     """A testnet daemon."""
 
-    id: str
+    peer: str
     name: str
     pid: int
     client: Client
 
 
-@dataclass(frozen=True, slots=True)
-class Line:
-    """A line of a job's output."""
-
-    job: str
-    attempt: int
-    text: str
-
-
-@dataclass(slots=True)
 class Demo:
-    """The demo's state. Background threads only write to the `updates` queue."""
+    """A run on the testnet in `directory`. `machines` has those that are alive."""
 
-    peers: list[Peer]
-    run_id: str = ""
-    started: float = field(default_factory=time.monotonic)
-    killed: Peer | None = None
-    updates: queue.Queue["Run | Line"] = field(default_factory=queue.Queue["Run | Line"])
-    seen: dict[str, tuple[str, str | None, int]] = field(default_factory=dict[str, tuple[str, str | None, int]])
-    holders: set[str] = field(default_factory=set[str])
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.machines: list[Machine] = []
+        self._names: dict[str, str] = {}
+        self._run_id = ""
+        self._submitted_at = 0.0
+        self._holders: dict[str, str] = {}
 
-    def get_survivors(self) -> list[Peer]:
-        return [peer for peer in self.peers if peer is not self.killed]
+    def start_machines(self) -> None:
+        say(f"Starting {MACHINES} machines on this computer, with no server ...")
+        testnet = json.loads(self.run_testnet_command("up", "--peers", str(MACHINES), "--json"))
+        for peer in testnet["peers"]:
+            self.machines.append(Machine(peer["peer"], peer["name"], peer["pid"], Client(Path(peer["socket"]))))
+            self._names[peer["peer"]] = peer["name"]
+        status = self.machines[0].client.status()
+        say(f"{self._list_names()} found each other over libp2p.", GREEN)
+        isolation = status["isolation"]
+        if loss := isolation["problem"] or isolation["loss"]:
+            say(f"Weaker sandbox: {loss}. Fix: {isolation['remedy']}")
 
-    def get_peer_name(self, peer_id: str | None) -> str:
-        return next((peer.name for peer in self.peers if peer.id == peer_id), peer_id or "")
+    def submit(self, workflow: Path) -> None:
+        first = self.machines[0]
+        output = self._run_checked("--socket", str(first.client.path), "submit", str(workflow), "--json")
+        self._run_id = json.loads(output)["run"]
+        self._submitted_at = time.monotonic()
+        print()
+        say(f"Submitted {workflow.name} to {first.name}. The nearest free machine by Hamming distance claims each job:")
 
-    def log(self, text: str, color: str = "") -> None:
-        timestamp = f"{time.monotonic() - self.started:6.1f} s  "
-        print(timestamp + (f"\x1b[{color}m{text}\x1b[0m" if color and sys.stdout.isatty() else text), flush=True)
+    def kill_busy_machine(self) -> None:
+        for run in self._follow_run(f"{VICTIM_JOB} to start"):
+            if run["finality"] == "final":
+                raise DemoFailed(f"the run ended with the status {run['status']} before a machine was killed")
+            job = find_victim_job(run)
+            if job["status"] != "running":
+                continue
+            [holder] = [machine for machine in self.machines if machine.peer == job["peer"]]
+            if KILL_AFTER_LINE in self._read_victim_log(holder):
+                os.kill(holder.pid, signal.SIGKILL)
+                self.machines.remove(holder)
+                self._show_event(VICTIM_JOB, f"{holder.name} was killed during the job: kill -9 {holder.pid}", RED)
+                return
 
+    def wait_for_success(self) -> None:
+        run = next(run for run in self._follow_run("the run to finish") if run["finality"] == "final")
+        if run["status"] != "success":
+            raise DemoFailed(f"the run ended with the status {run['status']}")
+        if find_victim_job(run)["peer"] not in [machine.peer for machine in self.machines]:
+            raise DemoFailed(f"no survivor took over {VICTIM_JOB}")
+        print()
+        say(f"All {len(run['jobs'])} jobs succeeded, and the result is final.", GREEN)
 
-def run_coterie(*arguments: str) -> str:
-    """Print a `coterie` command, run it, and return its standard output."""
-    print(f"\n$ coterie {shlex.join(arguments)}", flush=True)
-    command = [str(Path(sys.executable).parent / "coterie"), *arguments]
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=COMMAND_S_MAX, check=True).stdout
+    def compare_clocks(self) -> None:
+        for _ in poll("the survivors to agree"):
+            first, second = [machine.client.status() for machine in self.machines]
+            runs = [machine.client.run(self._run_id) for machine in self.machines]
+            results = {(run["status"], run["finality"]) for run in runs}
+            if first["digest"] == second["digest"] and results == {("success", "final")}:
+                clock = f"{first['events']} signed events, digest {first['digest'][:12]}"
+                say(f"The Merkle clocks of {self._list_names()} agree: {clock}.", GREEN)
+                return
 
+    def show_details(self) -> None:
+        if self._run_id:
+            for command in ("status", "logs"):
+                result = self._run("--socket", str(self.machines[0].client.path), command, self._run_id)
+                print(f"\n$ coterie {command} {self._run_id}\n{result.stdout}{result.stderr}", end="")
+        for log in sorted(self.directory.glob("*/daemon.log")):
+            lines = log.read_text(errors="replace").splitlines()
+            print(f"\nThe end of the log of {log.parent.name}:", *lines[-DAEMON_LOG_LINES:], sep="\n")
 
-def main() -> int:
-    """Run the demo in a temporary directory and clean up afterwards."""
-    directory = Path(tempfile.mkdtemp(prefix="coterie-"))
-    try:
-        try:
-            print(run_coterie("testnet", "up", "--peers", str(PEERS), "--dir", str(directory)), end="", flush=True)
-            return run_demo(directory)
-        finally:
-            print(run_coterie("testnet", "down", "--dir", str(directory)), end="", flush=True)
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
+    def run_testnet_command(self, *arguments: str) -> str:
+        return self._run_checked("testnet", *arguments, "--dir", str(self.directory))
 
+    def _follow_run(self, purpose: str) -> Iterator[Document]:
+        """Yield the states of the run, and print each claim."""
+        for _ in poll(purpose):
+            run = self.machines[0].client.run(self._run_id)
+            for job in run["jobs"]:
+                if job["peer"] and job["peer"] != self._holders.get(job["id"]):
+                    self._holders[job["id"]] = job["peer"]
+                    self._show_event(job["id"], describe_claim(job, self._names[job["peer"]]))
+            yield run
 
-def run_demo(directory: Path) -> int:
-    """Submit the workflow, kill a peer, verify the result, and return the exit code."""
-    status = json.loads(run_coterie("testnet", "status", "--dir", str(directory), "--json"))
-    demo = Demo([_connect_peer(candidate) for candidate in status["peers"]])
-    for peer in demo.peers:
-        print(f"{peer.name}  pid {peer.pid}  {peer.id}")
-    first = demo.peers[0].client.path
-    demo.run_id = json.loads(run_coterie("--socket", str(first), "workflow", "submit", str(WORKFLOW), "--json"))["run"]
-    print(f"run {demo.run_id}\n")
-    threading.Thread(target=follow_run, args=(demo,), daemon=True).start()
-    try:
-        final = watch(demo)
-    except queue.Empty:
-        print(f"the run did not finish within {DEMO_S_MAX:.0f} s")
-        return 1
-    print_table(demo, final)
-    return check_result(demo, final)
+    def _read_victim_log(self, holder: Machine) -> bytes:
+        job = find_victim_job(holder.client.run(self._run_id))
+        if not job["step"]:  # the job is claimed, but may have no log yet
+            return b""
+        return b"".join(holder.client.log(self._run_id, VICTIM_JOB, job["attempt"], follow=False))
 
+    def _show_event(self, job: str, text: str, color: str = "") -> None:
+        prefix = f"{time.monotonic() - self._submitted_at:6.1f} s  {job:<14}"
+        say(prefix + text, color, indent=len(prefix))
 
-def _connect_peer(document: Mapping[str, Any]) -> Peer:
-    client = Client(Path(document["socket"]))
-    return Peer(document["peer"], client.status()["name"], int(document["pid"]), client)
+    def _list_names(self) -> str:
+        *others, last = [machine.name for machine in self.machines]
+        return f"{', '.join(others)} and {last}"
 
+    def _run_checked(self, *arguments: str) -> str:
+        result = self._run(*arguments)
+        if result.returncode:
+            raise DemoFailed(f"`coterie {' '.join(arguments)}` failed:\n{result.stderr}")
+        return result.stdout
 
-def follow_run(demo: Demo) -> None:
-    """Queue each new state of the run, as reported by any surviving peer."""
-    while True:
-        for peer in demo.get_survivors():
-            try:
-                for event, document in peer.client.events(demo.run_id):
-                    if event == "run":
-                        demo.updates.put(document)
-            except (UserError, OSError):
-                continue  # this peer is offline; try the next one
-        time.sleep(POLL_S)
-
-
-def follow_log(demo: Demo, job: str, attempt: int, holder: str | None) -> None:
-    """Queue the log lines of one attempt as its peer writes them."""
-    peer = next((candidate for candidate in demo.peers if candidate.id == holder), demo.peers[0])
-    try:
-        for text in _collapse_groups(_split_lines(peer.client.log(demo.run_id, job, attempt, follow=True))):
-            demo.updates.put(Line(job, attempt, text))
-    except UserError:
-        return  # the peer was killed while streaming the log
-
-
-def _split_lines(chunks: Iterator[bytes]) -> Iterator[str]:
-    remainder = b""
-    for chunk in chunks:
-        *complete_lines, remainder = (remainder + chunk).split(b"\n")
-        yield from (line.decode(errors="replace") for line in complete_lines)
-
-
-def _collapse_groups(lines: Iterator[str]) -> Iterator[str]:
-    """Strip timestamps and collapse each group to its title, as GitHub does."""
-    folded = False
-    for line in lines:
-        text = line.partition(" ")[2]
-        if text.startswith("##[group]"):
-            folded = True
-            yield text.removeprefix("##[group]")
-        elif text == "##[endgroup]":
-            folded = False
-        elif not folded:
-            yield text
-
-
-def watch(demo: Demo) -> Run:
-    """Print progress until the run's result is final, killing a peer midway. Raise queue.Empty after DEMO_S_MAX."""
-    while True:
-        update = demo.updates.get(timeout=max(0.0, demo.started + DEMO_S_MAX - time.monotonic()))
-        if isinstance(update, Line):
-            demo.log(f"  {update.job}: {update.text}", "2")
-            if (update.job, update.attempt) == (VICTIM_JOB, 1) and update.text == KILL_AFTER_LINE:
-                kill_holder(demo)
-            continue
-        show_changes(demo, update)
-        if update["finality"] == "final":
-            return update
+    def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        # The sandbox of an ordinary user would otherwise leave files in the home directory.
+        env = {**os.environ, "XDG_STATE_HOME": str(self.directory)}
+        return subprocess.run([PROGRAM, *arguments], env=env, capture_output=True, text=True, timeout=WAIT_S_MAX)
 
 
-def show_changes(demo: Demo, run: Run) -> None:
-    """Print a line for each job whose state changed."""
-    for job in run["jobs"]:
-        state = (job["status"], job["peer"], job["attempt"])
-        if demo.seen.get(job["id"]) == state:
-            continue
-        demo.seen[job["id"]] = state
-        if job["peer"]:
-            demo.holders.add(job["peer"])
-        if job["status"] == "running":
-            demo.log(
-                f"{job['id']}: attempt {job['attempt']} runs on {demo.get_peer_name(job['peer'])}", COLORS["running"]
-            )
-            arguments = (demo, job["id"], job["attempt"], job["peer"])
-            threading.Thread(target=follow_log, args=arguments, daemon=True).start()
-        elif job["status"] in ENDED:
-            demo.log(f"{job['id']}: {job['status']} {job['reason']}".rstrip(), COLORS[job["status"]])
+def find_victim_job(run: Document) -> Document:
+    return next(job for job in run["jobs"] if job["id"] == VICTIM_JOB)
 
 
-def kill_holder(demo: Demo) -> None:
-    """Send SIGKILL to the daemon that runs VICTIM_JOB."""
-    holder = demo.seen[VICTIM_JOB][1]
-    if demo.killed is None and holder is not None:
-        demo.killed = next(peer for peer in demo.peers if peer.id == holder)
-        demo.log(f"$ kill -9 {demo.killed.pid}   # {demo.killed.name}, in the middle of {VICTIM_JOB}", "1;31")
-        demo.log("its lease is no longer renewed; when it expires, another machine restarts the job", "1;31")
-        os.kill(demo.killed.pid, signal.SIGKILL)
+def describe_claim(job: Document, machine: str) -> str:
+    """Say how near the machine was, and why no nearer one took the job, as the machine recorded it in its claim."""
+    summary, *reasons = job["placement_note"].splitlines()
+    [rank] = re.findall(r"ranked (\d+) of", summary)
+    text = f"{machine}, {RANKS[rank]}"
+    if job["attempt"] > 1:
+        text = f"{machine} took over with attempt {job['attempt']}, {RANKS[rank]}"
+    if reasons:
+        text += f" ({'; '.join(reasons)})"
+    return text
 
 
-def print_table(demo: Demo, run: Run) -> None:
-    """Print each job's result, peer and attempt."""
-    rows = [("JOB", "STATUS", "MACHINE", "ATTEMPT", "TOOK")]
-    for job in run["jobs"]:
-        duration = _format_duration(job["started_at"], job["ended_at"])
-        rows.append((job["id"], job["status"], demo.get_peer_name(job["peer"]), str(job["attempt"]), duration))
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    print(f"\nrun {run['run']}: {run['status']}, {run['finality']}")
-    for row in rows:
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
-
-
-def _format_duration(started: str | None, ended: str | None) -> str:
-    if not started or not ended:
-        return ""
-    return f"{(datetime.fromisoformat(ended) - datetime.fromisoformat(started)).total_seconds():.1f} s"
-
-
-def check_result(demo: Demo, run: Run) -> int:
-    """Print the result of each check and return the exit code."""
-    attempts = {job["id"]: job["attempt"] for job in run["jobs"]}
-    checks = {
-        "the run succeeded": run["status"] == "success",
-        f"its jobs ran on {len(demo.holders)} machines": len(demo.holders) >= 2,
-        f"{demo.killed.name if demo.killed else 'no machine'} was killed": demo.killed is not None,
-        f"{VICTIM_JOB} took {attempts[VICTIM_JOB]} attempts": attempts[VICTIM_JOB] >= 2,
-        "the surviving machines agree on the clock and the final result": wait_for_agreement(demo.get_survivors(), run),
-    }
-    print()
-    for text, passed in checks.items():
-        print(f"{'yes' if passed else ' NO'}  {text}")
-    return 0 if all(checks.values()) else 1
-
-
-def wait_for_agreement(peers: Sequence[Peer], run: Run) -> bool:
-    """Wait for the peers to converge on the same clock and run status. Return False on timeout."""
-    deadline = time.monotonic() + AGREE_S_MAX
+def poll(purpose: str) -> Iterator[None]:
+    deadline = time.monotonic() + WAIT_S_MAX
     while time.monotonic() < deadline:
-        digests = {peer.client.clock()["digest"] for peer in peers}
-        statuses = {(view["status"], view["finality"]) for view in (peer.client.run(run["run"]) for peer in peers)}
-        if len(digests) == 1 and statuses == {(run["status"], "final")}:
-            return True
+        yield
         time.sleep(POLL_S)
-    return False
+    raise DemoFailed(f"waited {WAIT_S_MAX:.0f} s for {purpose}")
+
+
+def say(text: str, color: str = "", indent: int = 2) -> None:
+    text = textwrap.fill(text, COLUMNS, subsequent_indent=" " * indent, break_on_hyphens=False)
+    if color and sys.stdout.isatty() and not os.environ.get("NO_COLOR"):
+        text = f"\x1b[{color}m{text}\x1b[0m"
+    print(text, flush=True)
+
+
+def main(workflow: Path = WORKFLOW) -> int:
+    """Run the demo in a temporary directory, and return the exit code."""
+    with create_temporary_tree(Path(tempfile.gettempdir()), "coterie-") as directory:
+        demo = Demo(directory)
+        try:
+            demo.start_machines()
+            demo.submit(workflow)
+            demo.kill_busy_machine()
+            demo.wait_for_success()
+            demo.compare_clocks()
+        except (DemoFailed, UserError, subprocess.TimeoutExpired) as error:
+            demo.show_details()
+            print(f"\nThe demo failed: {error}", flush=True)
+            return 1
+        finally:
+            if (directory / "testnet.json").exists():
+                demo.run_testnet_command("down")
+    print("\nNext, start machines of your own, and follow docs/start/tour.md:")
+    print(f"  {os.path.relpath(PROGRAM)} testnet up")
+    return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    for number in (signal.SIGTERM, signal.SIGHUP):  # the daemons are in other sessions, and must still be stopped
+        signal.signal(number, signal.default_int_handler)
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)

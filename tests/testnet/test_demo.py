@@ -1,22 +1,51 @@
-"""Tests that the README demo survives the loss of a peer and cleans up after itself."""
+"""Tests that the README demo tells the story of a failover on one screen, and cleans up after itself."""
 
+import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
-DEMO = Path(__file__).parent / "demo.py"
+from testnet import demo
+
+pytestmark = pytest.mark.daemons
 
 
-@pytest.mark.daemons
+@pytest.mark.smoke
 def test_demo(tmp_path: Path) -> None:
-    environ = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
-    command = [sys.executable, str(DEMO)]
-    ended = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=600, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert "kill -9" in ended.stdout
-    assert "simulate: attempt 2 runs on" in ended.stdout
-    assert ": success, final" in ended.stdout
-    assert list(tmp_path.glob("coterie-*")) == []
-    assert str(tmp_path) not in subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
+    environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
+    ended = subprocess.run([sys.executable, demo.__file__], env=environ, capture_output=True, text=True, check=False)
+    output = ended.stdout + ended.stderr
+    assert ended.returncode == 0, output
+
+    assert "peer-1, peer-2 and peer-3 found each other" in output
+    assert re.search(r"prepare +peer-\d, .*nearest", output), output
+    [victim] = re.findall(r"(peer-\d) was killed", output)
+    survivors = sorted({"peer-1", "peer-2", "peer-3"} - {victim})
+    assert re.search(rf"simulate +({'|'.join(survivors)}) took over", output), output
+    assert "All 6 jobs succeeded, and the result is final" in output
+    assert f"clocks of {' and '.join(survivors)} agree" in output
+
+    rows = output.splitlines()
+    assert len(rows) <= 30, output
+    assert max(map(len, rows)) <= 100, output
+    assert output.count("Weaker sandbox") <= 1
+    assert rows[-1].endswith("coterie testnet up")
+
+    assert list(tmp_path.iterdir()) == []
+    commands = [str(process.info["cmdline"]) for process in psutil.process_iter(["cmdline"])]
+    assert [command for command in commands if str(tmp_path) in command] == []
+
+
+def test_a_failure_shows_the_logs_of_the_job_and_the_daemons(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+    workflow = tmp_path / "broken.yml"
+    workflow.write_text("on: push\njobs: {simulate: {runs-on: linux, steps: [{run: 'echo cause $((6 * 7)); false'}]}}")
+    assert demo.main(workflow) == 1
+    output = capsys.readouterr().out
+    assert "cause 42" in output
+    assert "The end of the log of peer-3" in output
+    assert "The demo failed: the run ended with the status failure" in output
+    assert "Next" not in output
