@@ -58,6 +58,7 @@ def _handlers_do_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(web_routes, "_HANDLERS", dict.fromkeys(web_routes._HANDLERS, AsyncMock()))
 
 
+@pytest.mark.slow
 async def test_every_audience_has_the_access_of_the_release():
     served = {
         (method, route.path.replace(":path", "")) for route in get_complete_api().app.routes for method in route.methods
@@ -68,6 +69,7 @@ async def test_every_audience_has_the_access_of_the_release():
         assert owner | await list_audiences(get_all_routes(), method, path) == RELEASED[method, path], (method, path)
 
 
+@pytest.mark.slow
 async def test_other_methods_of_released_routes_are_denied():
     declared = {(route.method, re.sub(r"\{.*?\}", "x", route.path)) for route in get_all_routes()}
     for path in {path for _, path in RELEASED if path != "/v1/tasks/next"}:  # to GET, `next` is the ID of a task

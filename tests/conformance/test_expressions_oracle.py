@@ -5,6 +5,7 @@ import math
 import re
 from typing import Any, Final, cast
 
+import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
@@ -91,6 +92,7 @@ def _replace_non_finite(value: Any) -> Any:
     return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
+@pytest.mark.system
 @settings(max_examples=150)
 @given(EXPRESSIONS)
 def test_expression_result_matches_github(oracle: Oracle, expression: str) -> None:

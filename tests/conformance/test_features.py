@@ -43,6 +43,7 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tree
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("python_command")
 @pytest.mark.parametrize("name", FEATURES)
 def test_feature(

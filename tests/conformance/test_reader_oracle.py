@@ -8,6 +8,7 @@ import json
 import re
 from typing import Any, Final
 
+import pytest
 from hypothesis import Phase, assume, example, given, settings
 from hypothesis import strategies as st
 
@@ -107,6 +108,7 @@ def list_unknown_key_messages(text: str) -> tuple[str, ...]:
     return tuple(each.removesuffix(UNKNOWN_KEY_WARNING) for each in messages if each.endswith(UNKNOWN_KEY_WARNING))
 
 
+@pytest.mark.system
 @settings(max_examples=30, phases=[Phase.explicit, Phase.reuse, Phase.generate])
 @given(workflows())
 @example("on: push\njobs: {a: {needs: a, runs-on: {group: a/b}}}")

@@ -76,6 +76,7 @@ async def read_all_frames(chunks: list[bytes], frame_bytes_max: int) -> tuple[li
     return frames, None
 
 
+@pytest.mark.slow
 @given(frames=st.lists(st.binary(max_size=40)), cuts=st.lists(st.integers(0, 2000)))
 def test_frames_survive_any_chunking(frames: list[bytes], cuts: list[int]) -> None:
     chunks = split_at(b"".join(map(encode_frame, frames)), cuts)
@@ -195,6 +196,7 @@ def reject_internal_errors():
     assert not [entry for entry in logs if entry["log_level"] == "error"]
 
 
+@pytest.mark.slow
 @pytest.mark.libp2p
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_fuzzed_input_affects_only_its_own_connection(seed: int) -> None:

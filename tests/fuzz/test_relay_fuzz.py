@@ -83,6 +83,7 @@ def test_the_forwarded_push_means_what_was_checked(seed: int) -> None:
     assert accepted > len(PUSHES)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.lists(st.sampled_from([*"a/.@{-~ *\n\u00e9", ".lock", "b", "c"]), max_size=5).map("".join))
 def test_ref_names_are_valid_exactly_if_git_accepts_them(name: str) -> None:
@@ -111,6 +112,7 @@ def mutate_request(rng: Random) -> bytes:
     return mutate([request], rng) if choice == len(parts) else request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_no_bytes_make_a_read_only_token_write_or_leave_its_repository(seed: int, tmp_path: Path) -> None:
     rng, host, privileged = Random(seed), parse_host("https://forge.test", {}), list[httpx.Request]()

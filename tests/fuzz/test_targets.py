@@ -13,6 +13,7 @@ from fuzz.targets import TARGETS, corpus, event, frame, request, token, try_all
 SEEDS = corpus()
 
 
+@pytest.mark.slow
 def test_every_target_accepts_some_seed() -> None:
     """Otherwise the fuzzer would never get past the target's first check."""
     for target in TARGETS:

@@ -20,6 +20,8 @@ from protocols.mangling import generate_corruptions
 from protocols.odd_signatures import peers_of_small_order
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.system
+
 PEN: Final = EventBuilder()
 EVENT, BLOB, LARGE_BLOB = PEN.coterie, blob_cid_from_digest(bytes(32)), compute_file_cid(bytes(LEAF_BYTES + 1))
 NUMBERS: Final = (*(0, 1, 64, 100, 1000, 1024, 10_000, 1_000_000, 2**53), *(-1, 1.0, 1.5, 1000.5, 2**64 - 1))

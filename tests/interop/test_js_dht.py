@@ -29,6 +29,7 @@ async def js_dht(directory: Path) -> AsyncGenerator[str]:
             await trio.to_thread.run_sync(starting.__exit__, None, None, None)
 
 
+@pytest.mark.system
 async def test_members_discover_each_other_through_a_js_node(tmp_path: Path) -> None:
     async with js_dht(tmp_path) as node:
         settings = replace(SETTINGS, public=True, ipfs_nodes=(node,))

@@ -17,7 +17,7 @@ from coterie.node.network.messaging.gossip import derive_topic
 from coterie_protocols.stimuli import GossipReceived, PeerConnected
 from interop.js_process import JsProcess, js_process
 
-pytestmark = pytest.mark.libp2p
+pytestmark = [pytest.mark.system, pytest.mark.libp2p]
 
 
 @asynccontextmanager

@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
 from interop.kubo import kubo_node, make_address_filters
+
+pytestmark = pytest.mark.system
 
 
 def test_filters_block_all_other_networks() -> None:

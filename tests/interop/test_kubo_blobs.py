@@ -15,6 +15,8 @@ from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, FileTree
 from interop.kubo import Kubo, kubo_node
 from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie
 
+pytestmark = pytest.mark.system
+
 WORKFLOW = """
 on: push
 jobs:

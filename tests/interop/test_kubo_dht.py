@@ -29,6 +29,7 @@ def has_provided(member: Libp2pNode) -> bool:
     return report is not None and report.provided_age_s is not None
 
 
+@pytest.mark.system
 async def test_members_discover_each_other_through_a_kubo_node(tmp_path: Path) -> None:
     with kubo_node(tmp_path / "kubo") as node:
         async with open_libp2p_node(2, make_settings(node)) as local:

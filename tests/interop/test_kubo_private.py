@@ -19,7 +19,7 @@ from coterie.settings.settings_file import read_network_key
 from coterie_protocols.stimuli import PeerConnected
 from interop.kubo import Kubo, kubo_node
 
-pytestmark = pytest.mark.libp2p
+pytestmark = [pytest.mark.system, pytest.mark.libp2p]
 
 KEY, OTHER_KEY = "0123456789abcdef" * 4, "fedcba9876543210" * 4
 KEY_MISMATCH: Final = "another network key"

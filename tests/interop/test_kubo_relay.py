@@ -14,6 +14,7 @@ from interop.kubo import kubo_node
 pytestmark = pytest.mark.libp2p
 
 
+@pytest.mark.system
 async def test_kubo_nodes_connect_through_the_relay(tmp_path: Path) -> None:
     async with open_libp2p_node(1, replace(SETTINGS, relay_for="anyone")) as relay:
         address = f"{relay.network.addresses()[0]}/p2p/{relay.peer}"

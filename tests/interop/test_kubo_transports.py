@@ -19,6 +19,7 @@ from interop.kubo import kubo_node
 pytestmark = pytest.mark.libp2p
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("listen", ["/ip4/127.0.0.1/tcp/0/ws"])
 async def test_each_side_dials_the_other(listen: str, tmp_path: Path) -> None:
     with kubo_node(tmp_path / "kubo", swarm=[listen]) as kubo:

@@ -14,6 +14,8 @@ from support.daemon_with_history import OLD_EVENTS, make_pruning_daemon
 from support.node_packages import install_locked_packages
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
+pytestmark = pytest.mark.system
+
 WORKFLOW = """
 on: push
 jobs:

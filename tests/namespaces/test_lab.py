@@ -10,6 +10,8 @@ import pytest
 
 from namespaces.lab import Lab, Machine, Nat, require_lab
 
+pytestmark = pytest.mark.system
+
 LISTEN = """
 import socket, sys
 server = socket.create_server(("0.0.0.0", 7000))

@@ -15,6 +15,8 @@ from namespaces.lab import Lab, Machine, require_lab
 from namespaces.mapping_router import INTERNET, mapping_router, require_miniupnpd
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
+pytestmark = pytest.mark.system
+
 needs_miniupnpc = pytest.mark.skipif(
     sys.version_info >= (3, 14) and not find_spec("miniupnpc"), reason="miniupnpc has no wheel for Python 3.14"
 )

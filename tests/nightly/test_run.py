@@ -47,6 +47,7 @@ def test_part_is_interrupted_at_its_deadline() -> None:
     assert run_part(Part("part", 1, lambda _: Command(("sleep", "600"))), 0).status == "out of time"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("passes", "status"), [(True, "out of time"), (False, "FAILED")])
 def test_interruption_hides_no_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, passes: bool, status: str

@@ -11,6 +11,7 @@ from coterie.cli.main import main
 CONFIG = Path(__file__).resolve().parents[2] / "config"
 
 
+@pytest.mark.slow
 def test_site_example_builds_and_then_uses_the_cache(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -43,6 +43,7 @@ def list_attributes(dialect: type) -> set[str]:
     return {name for name in dir(dialect) if not name.startswith("_")}
 
 
+@pytest.mark.slow
 def test_only_dialects_and_host_detection_compare_kinds() -> None:
     sources = read_sources()
     assert sources.keys() > EXEMPTIONS

@@ -10,6 +10,7 @@ import grimp
 import pytest
 
 
+@pytest.mark.slow
 def test_modules_have_no_import_cycles() -> None:
     graph = grimp.build_graph("coterie", "coterie_protocols", cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}

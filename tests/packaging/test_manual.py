@@ -34,6 +34,7 @@ def test_every_example_has_an_expected_output() -> None:
     assert set(EXAMPLES) == set(PRINTED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PRINTED)
 def test_example_prints_the_documented_output_on_every_run(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_text(EXAMPLES[name])
@@ -45,6 +46,7 @@ def test_example_prints_the_documented_output_on_every_run(name: str, tmp_path: 
         assert ran.stdout.splitlines() == PRINTED[name]
 
 
+@pytest.mark.slow
 def test_the_examples_are_typed(tmp_path: Path) -> None:
     for name, text in EXAMPLES.items():
         (tmp_path / name).write_text(text)
@@ -80,6 +82,7 @@ def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_githu
     assert re.search(r"GitHub\s+itself\s+is\s+\[?untested", section)
 
 
+@pytest.mark.slow
 def test_paths_in_the_manual_exist():
     """A path may be relative to the root or to any of its parent directories, such as `app.py` in `app/`."""
     tops = ("config", "daemon", "docs", "protocols", "systemd", "tests")

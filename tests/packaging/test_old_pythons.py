@@ -34,6 +34,7 @@ def iter_compiled(module: str) -> Iterator[tuple[str, str | bytes]]:
                 yield f"{module}.{name}", item.pattern
 
 
+@pytest.mark.slow
 def test_no_pattern_needs_a_newer_python(capsys: pytest.CaptureFixture[str]) -> None:
     located = dict.fromkeys(iter_patterns())
     assert len(located) > 50

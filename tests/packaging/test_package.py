@@ -27,6 +27,7 @@ def requirements() -> list[str]:
     return result.stdout.replace("\\\n", " ").splitlines()
 
 
+@pytest.mark.slow
 def test_package_has_hashed_runtime_requirements_and_no_dev_tools(requirements: list[str]) -> None:
     names = {line.partition("==")[0] for line in requirements}
     assert {"click", "libp2p", "mcp", "opentelemetry-sdk", "trio"} <= names
@@ -34,6 +35,7 @@ def test_package_has_hashed_runtime_requirements_and_no_dev_tools(requirements: 
     assert [line for line in requirements if "--hash=sha256:" not in line] == []
 
 
+@pytest.mark.slow
 def test_excluded_modules_are_never_imported() -> None:
     script = f"import sys, coterie.app.app; print([name for name in {NEVER_IMPORTED} if name in sys.modules])"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)

@@ -8,6 +8,7 @@ from support.generate_limits import format_value
 from support.generate_security_tests import list_tests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["commands", "limits", "reference", "routes", "security_tests", "settings"])
 def test_page_is_current(name: str) -> None:
     generator = import_module(f"support.generate_{name}")

@@ -41,6 +41,7 @@ def find_violations(source: str, *, may_import: bool = False) -> Iterator[str]:
                 yield from (f"{node.lineno}: imports {alias.name}" for alias in names if alias.name in COMPONENTS)
 
 
+@pytest.mark.slow
 def test_daemon_uses_only_the_replica_interface() -> None:
     sources = {path.relative_to(DAEMON).as_posix(): path.read_text() for path in DAEMON.rglob("*.py")}
     violations = [

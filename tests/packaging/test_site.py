@@ -3,7 +3,11 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from support.build_site import CONFIG_NAME, ROOT, build
+
+pytestmark = pytest.mark.slow
 
 
 def write_manual(root: Path, nav: list[str], **pages: str) -> None:

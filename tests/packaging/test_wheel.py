@@ -47,6 +47,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
     return zipfile.ZipFile(built)
 
 
+@pytest.mark.slow
 def test_wheel_contains_both_packages_completely(wheel: zipfile.ZipFile) -> None:
     version = PROJECT["project"]["version"]
     roots = {name.split("/")[0] for name in wheel.namelist()}
@@ -92,6 +93,7 @@ def _find_imports(source: Path) -> set[str]:
     return names
 
 
+@pytest.mark.slow
 def test_every_import_is_a_declared_dependency_and_every_dependency_is_imported() -> None:
     third_party = (
         set[str]().union(*map(_find_imports, SOURCES.values()))

@@ -44,6 +44,7 @@ def to_oracle_value(value: Value) -> IPLDKind:
             return [to_oracle_value(item) for item in value]
 
 
+@pytest.mark.slow
 @given(values)
 def test_encoding_matches_the_oracle(value: Value) -> None:
     data = encode(value)
@@ -63,6 +64,7 @@ def test_garbage_is_bad_or_canonical(data: bytes) -> None:
     assert encode(value) == data
 
 
+@pytest.mark.slow
 @given(values)
 def test_corrupted_bytes_are_rejected_or_canonical(value: Value) -> None:
     data = encode(value)
@@ -145,6 +147,7 @@ def independent_cid(codec: int, digest: bytes) -> str:
     return "b" + base64.b32encode(bytes((1, codec, 0x12, 32)) + digest).decode().lower().rstrip("=")
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=100))
 def test_cids(data: bytes) -> None:
     digest = hashlib.sha256(data).digest()

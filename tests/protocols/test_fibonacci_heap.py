@@ -160,6 +160,7 @@ class HeapAgainstSortedList(RuleBasedStateMachine):
                 assert drain(heap) == sorted(model.values())
 
 
+@pytest.mark.slow
 def test_heap_against_sorted_list() -> None:
     run_state_machine_as_test(HeapAgainstSortedList, settings=settings(max_examples=60, stateful_step_count=40))
 

@@ -46,6 +46,7 @@ def union(*clocks: MerkleClock) -> MerkleClock:
     return result
 
 
+@pytest.mark.slow
 @some
 @given(moves, st.tuples(*[st.integers(0, 2**16)] * 3))
 def test_merge_is_commutative_associative_and_idempotent(moves: list[Move], seeds: tuple[int, int, int]) -> None:
@@ -91,6 +92,7 @@ def test_serialized_form_is_json() -> None:
     assert again.to_dict() == clock.to_dict()
 
 
+@pytest.mark.slow
 def test_detects_any_changed_byte() -> None:
     clock, event = make_small_clock()
     for index in range(len(event.data)):

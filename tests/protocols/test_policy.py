@@ -122,6 +122,7 @@ facts = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(policies, facts)
 def test_task_is_allowed_only_if_every_key_allows_it(policy: Policy, task: TaskFacts) -> None:
     alone = [replace(ALLOW_ALL, **{key.name: getattr(policy, key.name)}) for key in fields(Policy)]
@@ -155,6 +156,7 @@ def test_star_matches_any_text(pattern: str, text: str) -> None:
     assert matches_pattern(pattern, text) == (re.fullmatch(pattern.replace("*", ".*"), text) is not None)
 
 
+@pytest.mark.slow
 @given(policies)
 def test_policy_round_trips(policy: Policy) -> None:
     assert parse_policy_untrusted(decode_value_untrusted(encode(policy_to_value(policy)), POLICY_BYTES_MAX)) == policy

@@ -129,6 +129,7 @@ def test_priority_change_keeps_the_waiting_time() -> None:
 PUSHES = st.lists(st.tuples(st.floats(0.0, 8.0), st.integers(1, 5), st.floats(0.0, 100.0)), min_size=1, max_size=30)
 
 
+@pytest.mark.slow
 @given(PUSHES, st.lists(st.floats(0.0, 300.0), max_size=10))
 def test_order_is_independent_of_aging_frequency(pushes: list[tuple[float, int, float]], times: list[float]) -> None:
     often: WorkflowPriorityQueue[int] = WorkflowPriorityQueue(AGEING_S)

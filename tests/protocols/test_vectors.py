@@ -48,6 +48,7 @@ EVENTS, MESSAGES, INVITES, DIGESTS, SEALED, RENDEZVOUS, PEER_RECORDS = map(
 )
 
 
+@pytest.mark.slow
 def test_generator_covers_every_file() -> None:
     assert {path.name for path in DIRECTORY.iterdir()} == set(files())
 

@@ -14,6 +14,8 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 MACHINES: Final = 10
 SLOTS: Final = 2
 SUBMITTED_AT_S: Final = 20.0

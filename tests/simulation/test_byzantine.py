@@ -71,6 +71,7 @@ def test_byzantine_non_member_has_no_effect(misdeed: str) -> None:
     simulate_byzantine([(misdeed,)], None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("roles", [("observe",), None], ids=["observers", "non-members"])
 def test_one_byzantine_peer_for_each_behavior_has_no_effect(roles: tuple[Role, ...] | None) -> None:
     """A peer with several behaviors may be dropped for one of them before it shows the others."""

@@ -170,6 +170,7 @@ SCENES: Final = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 4))])
 @pytest.mark.parametrize("scene", SCENES)
 def test_a_comment_reruns_once(scene: Scene, seed: int) -> None:

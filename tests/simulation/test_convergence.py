@@ -13,6 +13,8 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 
 def make_members(count: int) -> list[Member]:
     return [Member("founder"), *(Member(f"m{number}") for number in range(1, count))]

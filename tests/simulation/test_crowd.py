@@ -10,6 +10,8 @@ from protocols.builders import spec, submit
 from simulation.caches import cache_decoding
 from simulation.crowd import ReplicaCluster
 
+pytestmark = pytest.mark.slow
+
 MESSAGES_PER_S_MAX = 8.0
 BURST_MESSAGES_MAX = 40
 """Peers that start together must stagger their announcements, because networks drop bursts."""

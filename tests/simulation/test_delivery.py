@@ -42,6 +42,8 @@ from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 LABELS: Final = frozenset({"ubuntu-latest"})
 MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founder", "a", "b"))
 TOPIC: Final = "refs/heads/topic"

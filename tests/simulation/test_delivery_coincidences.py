@@ -17,6 +17,7 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_delivery import LABELS, MEMBERS, TOPIC, isolate, list_started, simulate
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deleted", [(3,), (2, 3)])
 def test_an_old_release_that_returns_to_the_list_is_not_published_again(
     deleted: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
@@ -46,6 +47,7 @@ def test_an_old_release_that_returns_to_the_list_is_not_published_again(
     assert list_started(simulate(scene, "publish"), "deploy") == ["v1", "v2", "v3", "v4"]
 
 
+@pytest.mark.slow
 def test_a_rename_during_a_partition_does_not_repeat_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene(world: World) -> None:
         leader, now = world.find_leader(), world.swarm.medium.now()
@@ -58,6 +60,7 @@ def test_a_rename_during_a_partition_does_not_repeat_a_schedule(monkeypatch: pyt
     assert list_started(simulate(scene, "periodic"), "deploy")
 
 
+@pytest.mark.slow
 def test_a_voter_with_a_partial_snapshot_does_not_confirm_a_schedule_again(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in (("EVENTS_MIN", 10), ("SIZE_RATIO_MIN", 0), ("ENDED_RUNS", 1)):
         monkeypatch.setattr(partial_snapshots, name, value)
@@ -97,6 +100,7 @@ def test_a_failed_poll_does_not_put_a_push_behind_the_backlog(monkeypatch: pytes
     World(Swarm(SwarmSettings(work=Work(sigma=0)), MEMBERS), ("a",), ("ci",)).run(scene)
 
 
+@pytest.mark.slow
 def test_a_schedule_waits_while_its_commit_has_no_place_in_the_history() -> None:
     async def scene(world: World) -> None:
         forge, leader, now = world.forge, world.find_leader(), world.swarm.medium.now()

@@ -91,6 +91,7 @@ async def settle(swarm: Swarm) -> None:
     check_final_state(swarm)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [113, 216, 700911, 921078, 923165, *mark_nightly([*range(200, 216), *range(217, 400)])]
 )

@@ -205,6 +205,7 @@ def test_a_job_that_started_before_the_rejection_arrived_finishes() -> None:
     assert simulate(_heal_after_the_start, 0) == ("rejected", ["success"])
 
 
+@pytest.mark.slow
 def test_a_poller_that_rejects_starts_nothing_for_a_concurrent_approval() -> None:
     """Which decision counts depends on the hash of the request, so the seeds have to cover both."""
     outcomes = (simulate(_heal_at_once, seed, approver="founder") for seed in range(6))

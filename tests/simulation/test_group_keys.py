@@ -64,6 +64,7 @@ def test_remaining_members_switch_to_a_new_alias(seed: int) -> None:
     simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, [MessageLoss(0.2)]), [(20.0, "anna", "m2")], 30.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_member_offline_for_three_removals_rejoins(seed: int) -> None:
     faults: list[Fault] = [Crash("m0", 10.0, 100.0), Crash("m1", 25.0, 50.0)]
@@ -71,6 +72,7 @@ def test_member_offline_for_three_removals_rejoins(seed: int) -> None:
     simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, faults), removals, 120.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_removals_on_both_sides_of_a_split(seed: int) -> None:
     one, other = frozenset({"founder", "anna", "m0", "m1", "m2"}), frozenset({"ben", "m3", "m4", "m5"})

@@ -53,6 +53,7 @@ def test_group_is_exclusive_again_after_a_partition_and_crashes(seed: int) -> No
     simulate(seed, [cut, Crash("m1", 16.5, 60), Crash("m3", 20, 60)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 24))])
 def test_runs_that_need_each_others_groups_finish(seed: int) -> None:
     rng = Random(f"{seed}/deadlocks")

@@ -38,6 +38,7 @@ def simulate(scene, *faults):
     world.run(run_scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [97, 928003, 50005, *mark_nightly(range(10))])
 def test_the_handover_survives_random_faults(seed):
     simulate_handover(seed)

@@ -18,6 +18,8 @@ from simulation.runner import Attempt, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import LABELS, independent_submit, random_submit
 
+pytestmark = pytest.mark.slow
+
 LATECOMERS: Final = ("late", "later")
 NAMES: Final = ("founder", "m1", "m2", *LATECOMERS)
 TICKS: Final = 4

@@ -51,6 +51,7 @@ def simulate_cancels(seed: int) -> Swarm:
     return swarm
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 24))])
 def test_late_cancels_discard_no_result(seed: int) -> None:
     assert find_discards(simulate_cancels(seed)) == []

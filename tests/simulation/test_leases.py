@@ -68,6 +68,7 @@ def test_task_starts_immediately_and_only_once() -> None:
     assert attempts[0].started_s - SUBMITTED_AT_S < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_task_of_a_killed_holder_is_taken_over_within_five_seconds(seed: int) -> None:
     fault = Crash(holder(seed), FAULT_AT_S, down_s=200.0, notice_s=60.0)
@@ -84,6 +85,7 @@ def test_restarted_holder_releases_its_task_promptly() -> None:
     assert second.started_s - FAULT_AT_S < 8.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_isolated_holder_stops_before_the_takeover(seed: int) -> None:
     name = holder(seed)
@@ -97,6 +99,7 @@ def test_isolated_holder_stops_before_the_takeover(seed: int) -> None:
     assert len(attempts) == 2
 
 
+@pytest.mark.slow
 def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
     name = holder()
     others = frozenset(NAMES) - {name}
@@ -105,12 +108,14 @@ def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
     assert second.started_s < FAULT_AT_S + 5.0
 
 
+@pytest.mark.slow
 def test_at_most_once_does_not_start_again_after_its_holder_crashed() -> None:
     fault = Crash(holder(guarantee="at-most-once"), FAULT_AT_S, down_s=60.0)
     [only] = attempts_after(fault, guarantee="at-most-once")
     assert only.ended_s == FAULT_AT_S
 
 
+@pytest.mark.slow
 def test_no_takeover_from_an_online_holder() -> None:
     names = frozenset(NAMES)
     name = holder()
@@ -147,6 +152,7 @@ def test_single_member_completes_careful_tasks() -> None:
     assert [attempt.finished for attempt in swarm.journal.attempts] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_holder_stops_in_time_during_an_undetected_partition(seed: int) -> None:
     """As with an unplugged cable, the connections appear to be up for fifteen seconds."""
@@ -159,6 +165,7 @@ def test_holder_stops_in_time_during_an_undetected_partition(seed: int) -> None:
     assert first.ended_s <= second.started_s
 
 
+@pytest.mark.slow
 def test_task_that_crashes_two_daemons_is_not_retried_again() -> None:
     swarm = Swarm(SwarmSettings(work=LONG, lease_s=3.0), [Member(name, slots=1) for name in NAMES])
     record = swarm.journal.on_start

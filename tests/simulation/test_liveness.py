@@ -16,6 +16,8 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_leases import attempts_after, holder
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 FAULT_AT_S = 40.0
 POLL_INTERVAL_S = 0.1
 LEASE_S = 12.0

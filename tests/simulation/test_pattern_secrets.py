@@ -52,6 +52,7 @@ def read_secrets(swarm: Swarm, attempt: Attempt) -> dict[str, str]:
     return resolve_for_environment(JobValueResolver(SharedStore(node, key), node).resolve(task, plan, sealed)[1], "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 8))])
 def test_a_job_gets_its_patterns_secret_or_does_not_run(seed: int, tmp_path, monkeypatch) -> None:
     monkeypatch.setitem(WORKFLOWS, "ci", CI)

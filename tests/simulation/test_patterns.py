@@ -20,6 +20,8 @@ from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 ADMINS, NAMES = ("founder", "office"), ("founder", "office", "server", "laptop")
 SCAN_INTERVAL_S, FAULTS_END_S = 10.0, 100.0
 

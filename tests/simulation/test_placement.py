@@ -49,6 +49,7 @@ def list_concurrent(attempts: Sequence[Attempt], attempt: Attempt) -> list[Attem
     return [other for other in local if other.started_s <= attempt.started_s < (other.ended_s or 0.0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_jobs_never_exceed_the_capacity_of_their_machine(seed: int) -> None:
     machines = {"founder": make_machine(16, 64), "workstation": make_machine(8, 32, 2), "laptop": make_machine(4, 8)}

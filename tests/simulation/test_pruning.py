@@ -16,6 +16,8 @@ from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
+pytestmark = pytest.mark.slow
+
 KEEP_S: Final = 200.0
 ACTIVE_PERIODS: Final = 7.5
 """The number of retention periods in which users submit runs."""

@@ -32,6 +32,7 @@ def rerun_failed(swarm: Swarm, name: str) -> None:
             swarm.submit(name, replace(op, plan=swarm.blob(name), tasks=tasks, rerun=rerun))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("may_work", [True, False])
 @pytest.mark.parametrize("seed", [0, *mark_nightly([1])])
 def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:

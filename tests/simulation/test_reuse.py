@@ -190,14 +190,17 @@ def simulate(patch: pytest.MonkeyPatch, trees=tuple(HISTORIES), seed=0, faults=(
     return sorted(world.reused)
 
 
+@pytest.mark.slow
 def test_only_the_identical_jobs_are_reused(monkeypatch: pytest.MonkeyPatch) -> None:
     assert simulate(monkeypatch) == ["chain", "merge", "recovered schedule"]
 
 
+@pytest.mark.slow
 def test_a_job_goes_to_the_machine_that_can_reuse_it(monkeypatch: pytest.MonkeyPatch) -> None:
     assert simulate(monkeypatch, tuple(DIFFERENT_MACHINES)) == sorted(DIFFERENT_MACHINES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 30))])
 def test_members_agree_despite_faults(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     rng = Random(seed)

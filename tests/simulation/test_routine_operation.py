@@ -3,6 +3,8 @@
 from dataclasses import replace
 from typing import Final
 
+import pytest
+
 from coterie_protocols.clock.ops import TaskSpec
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, Restart, Skew
@@ -97,6 +99,7 @@ def test_machine_stays_online_after_a_restart_with_clock_rollback() -> None:
     assert len(swarm.journal.attempts) == 2, "no task is taken over from a holder that sends heartbeats"
 
 
+@pytest.mark.slow
 def test_max_parallel_matrix_continues_after_an_abandoned_job() -> None:
     """One job fails after twenty releases. With max-parallel 1, the next one must still start."""
     swarm = Swarm(

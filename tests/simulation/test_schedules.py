@@ -16,6 +16,8 @@ from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 CRON: Final = "*/2 * * * *"
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4")
 FAULTS_END_S: Final = 700.0

@@ -135,6 +135,7 @@ def test_an_admins_choice_outlasts_a_concurrent_automatic_one() -> None:
     simulate(scenario, partition, members=[FOUNDER, ADMIN, LAPTOP, *SERVERS[:2]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3, *mark_nightly(range(4, 60))])
 def test_random_changes_of_roles_and_voters_keep_all_guarantees(seed: int) -> None:
     rng = Random(f"{seed}/servers")

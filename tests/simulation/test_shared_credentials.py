@@ -128,6 +128,7 @@ def choose_faults(chance: Random) -> tuple[Fault, ...]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 12))])
 def test_only_its_giver_and_servers_can_decrypt_a_shared_credential(seed: int) -> None:
     chance = Random(seed)

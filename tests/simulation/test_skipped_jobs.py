@@ -181,6 +181,7 @@ def test_an_inconclusive_evaluation_is_repeated(monkeypatch: pytest.MonkeyPatch)
     simulate(scenario, lambda *_: False, *NO_QUORUM)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3, *mark_nightly(range(4, 60))])
 def test_random_conditions_keep_all_guarantees(seed: int) -> None:
     def condition(_: str, task: StartTask) -> bool:

@@ -30,6 +30,7 @@ from simulation.swarm import Member, Swarm
 from support.nightly import mark_nightly
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 4))])
 def test_statuses_converge_despite_random_faults(seed: int) -> None:
     simulate_statuses(seed)
@@ -182,6 +183,7 @@ def test_a_settled_commit_is_repaired_after_a_write_that_the_clock_has_no_trace_
     world.swarm.run(scene)
 
 
+@pytest.mark.slow
 def test_members_that_may_only_read_do_not_keep_handing_over() -> None:
     world = ReportingSwarm(0)
 

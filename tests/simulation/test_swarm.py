@@ -12,6 +12,8 @@ import pytest
 from simulation.night import try_seed
 from simulation.scenario import Outcome, simulate_seed
 
+pytestmark = pytest.mark.slow
+
 SEEDS: Final = ((1, 20), (3, 6), (16, 6), (219, 6))
 """Seeds with their sizes. With the seeds of past failures, they cover every fault, Byzantine behavior and setting."""
 LARGE_SEEDS: Final = tuple(pytest.param(seed, 20, marks=pytest.mark.nightly) for seed in (2, 3, 13, 42))

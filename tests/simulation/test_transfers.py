@@ -324,6 +324,7 @@ def count_distant_copies(swarm: Swarm) -> float:
     return sum(swarm.medium.served_bytes[pair] for pair in product(("founder", "laptop"), "abc")) / len(TREE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["cache", "artifact"])
 @pytest.mark.parametrize("delays_s", [(0, 0, 0), (0, 0.9, 1.8), (1.8, 0.9, 0), (0, 5, 10), (10, 5, 0)], ids=str)
 def test_runs_share_one_download_of_an_earlier_file(monkeypatch: pytest.MonkeyPatch, kind: str, delays_s) -> None:
@@ -342,6 +343,7 @@ def test_download_over_a_slow_link_with_low_latency_is_shared(monkeypatch: pytes
     assert len(took_s) == 3
 
 
+@pytest.mark.slow
 def test_download_from_the_backup_is_shared(monkeypatch: pytest.MonkeyPatch) -> None:
     faults = [Crash("laptop", LATER_S - 1, 1000.0)]
     swarm, took_s = simulate_later_runs(monkeypatch, "cache", dict.fromkeys("abc", 0.0), faults)

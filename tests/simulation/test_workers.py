@@ -19,6 +19,8 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workers import make_worker_op
 from support.nightly import mark_nightly
 
+pytestmark = pytest.mark.slow
+
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4", "m5")
 TAGS: Final = ("images", "texts")
 HEARTBEAT_S: Final = 5.0

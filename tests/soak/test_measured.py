@@ -8,6 +8,8 @@ import pytest
 from coterie.app.testnet.state import PeerState
 from soak.measured import ResourceSamples, report_verdicts
 
+pytestmark = pytest.mark.slow
+
 SAMPLES = 40
 
 

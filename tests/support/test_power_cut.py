@@ -10,6 +10,8 @@ import pytest
 
 from support import power_cut
 
+pytestmark = pytest.mark.system
+
 PROGRAM = """
 import os, sys
 from pathlib import Path

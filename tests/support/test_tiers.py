@@ -65,8 +65,8 @@ def test_ci_runs_the_tiers_of_make_test_full() -> None:
 @pytest.mark.parametrize(
     ("use", "marker"),
     [
-        (lambda _: require_tool("sh"), "needs_tool"),
-        (lambda _: install_node_packages("absent@1.0.0"), "needs_tool"),
+        (lambda _: require_tool("sh"), "system"),
+        (lambda _: install_node_packages("absent@1.0.0"), "system"),
         (lambda _: install_python_program("absent==1", "absent"), "system"),
         (lambda _: run_privileged("true"), "system"),
         (lambda directory: DaemonProcess(directory / "one").start(), "daemons"),

@@ -33,7 +33,7 @@ def require_tool(*alternatives: str) -> str:
 
     The marker `@pytest.mark.needs_tool(...)` calls this before the test's fixtures are set up.
     """
-    require_marker("needs_tool", f"needs {' or '.join(alternatives)}")
+    require_marker("system", f"needs {' or '.join(alternatives)}")
     for program in alternatives:
         if path := shutil.which(program):
             return path

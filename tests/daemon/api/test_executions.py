@@ -281,6 +281,7 @@ def test_an_idle_connection_is_closed(tmp_path: Path, monkeypatch: pytest.Monkey
         assert connection.recv(1) == b""
 
 
+@pytest.mark.slow
 def test_openapi_describes_the_routes(connection: socket.socket) -> None:
     status, openapi = exchange(connection, body=b"", line="GET /v1/openapi.json HTTP/1.1")
     assert status == 200

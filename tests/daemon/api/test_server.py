@@ -223,6 +223,7 @@ def test_an_internal_error_is_logged_but_not_exposed_to_the_client(
     assert client.health()["status"] == "ok"
 
 
+@pytest.mark.slow
 def test_openapi_describes_the_routes(path: Path) -> None:
     _, _, content = send_request(path, "GET", "/v1/openapi.json")
     document = json.loads(content)

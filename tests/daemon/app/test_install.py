@@ -66,6 +66,7 @@ def paths(tmp_path: Path) -> ServicePaths:
     return ServicePaths(tmp_path / "units", tmp_path / "config" / "coterie.yaml", tmp_path / "data", None)
 
 
+@pytest.mark.slow
 def test_install_creates_a_coterie_and_starts_the_service(paths: ServicePaths, calls: list[str]) -> None:
     messages: list[str] = []
     assert install.install(paths, InstallOptions(name="office"), messages.append)
@@ -76,6 +77,7 @@ def test_install_creates_a_coterie_and_starts_the_service(paths: ServicePaths, c
     assert describe_service(paths)["state"] == "active"
 
 
+@pytest.mark.slow
 def test_install_is_idempotent(paths: ServicePaths, calls: list[str]) -> None:
     install.install(paths, InstallOptions(), lambda _: None)
     messages: list[str] = []
@@ -84,6 +86,7 @@ def test_install_is_idempotent(paths: ServicePaths, calls: list[str]) -> None:
     assert calls.count("restart") == 0
 
 
+@pytest.mark.slow
 def test_a_daemon_older_than_its_files_is_restarted(
     paths: ServicePaths, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -132,6 +135,7 @@ def test_custom_data_dir_is_used_or_rejected(
         install.install(replace(paths, settings=settings), InstallOptions(), lambda _: None)
 
 
+@pytest.mark.slow
 def test_uninstall_keeps_data_unless_purging(paths: ServicePaths, calls: list[str]) -> None:
     install.install(paths, InstallOptions(), lambda _: None)
     uninstall(paths, purge=False, report=lambda _: None)
@@ -158,6 +162,7 @@ def make_token(data_dir: Path, name: str) -> str:
     return token_to_text(LongToken(membership.events, certificate, invite.seed, ("/ip4/127.0.0.1/tcp/4001",)))
 
 
+@pytest.mark.slow
 def test_install_joins_with_a_token_and_rejects_another_coterie(
     paths: ServicePaths, calls: list[str], tmp_path: Path
 ) -> None:
@@ -178,6 +183,7 @@ def test_system_settings_grant_access_to_the_service_group(tmp_path: Path, monke
     assert (settings.isolation, settings.socket_group) == ("walled", ACCOUNT)
 
 
+@pytest.mark.slow
 def test_copied_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(program, "_HIDDEN_DIRS", ())
     monkeypatch.setattr(
@@ -241,6 +247,7 @@ def test_allocates_unused_subordinate_ids(tmp_path: Path, monkeypatch: pytest.Mo
     assert not place_module.allocate_subordinate_ids()
 
 
+@pytest.mark.system
 def test_a_copy_of_the_archive_has_no_selinux_labels(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only root may set a label. Other users check another extended attribute, which is copied in the same way."""
     name, label = "user.label" if os.geteuid() else "security.selinux", b"unconfined_u:object_r:user_home_t:s0\0"

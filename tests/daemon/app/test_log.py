@@ -144,6 +144,7 @@ def test_ignores_the_journal_stream_of_another_process(tmp_path: Path) -> None:
         assert out.read().startswith("timestamp=")
 
 
+@pytest.mark.slow
 @pytest.mark.libp2p
 def test_libp2p_does_not_bypass_the_log_configuration() -> None:
     program = (

@@ -66,6 +66,7 @@ def test_job_table_matches_act(act: Cli) -> None:
     assert len(act("schedule", "--list").lines) == 1
 
 
+@pytest.mark.slow
 def test_several_jobs_are_selected(act: Cli) -> None:
     Path(".github/workflows/release.yml").write_text(
         "on: push\njobs: {a: &a {runs-on: linux, steps: [run: echo ran-$GITHUB_JOB]}, b: *a, c: *a}"
@@ -84,6 +85,7 @@ def test_the_command_line_replaces_the_selection_in_actrc(act: Cli) -> None:
     assert [line.split()[1] for line in act("-lj", "lint", "-W", ".github/workflows/ci.yml").lines[1:]] == ["lint"]
 
 
+@pytest.mark.slow
 def test_push_runs_its_workflows_regardless_of_filters(act: Cli) -> None:
     Path(".env").write_text("NAME=you\r\nGREETING=hello $NAME\r\nGITHUB_REPOSITORY=me/app\r\n")
     Path(".secrets").write_text("GITHUB_KEY: x\ntoken='abc$'\n")
@@ -99,6 +101,7 @@ def test_push_runs_its_workflows_regardless_of_filters(act: Cli) -> None:
     assert "last" in act("-P", "gpu=nvidia/cuda", "-s", "TOKEN=x", "--quiet").out
 
 
+@pytest.mark.slow
 def test_selects_a_job_by_name_regardless_of_its_triggers(act: Cli) -> None:
     failed = act("-j=test", "--input", "who=me", "--input=other=x", "--matrix", "os:macos", "-W", ".github/workflows")
     assert failed.code == 1, "act exits with 1 for every failure"
@@ -106,6 +109,7 @@ def test_selects_a_job_by_name_regardless_of_its_triggers(act: Cli) -> None:
     assert "release.yml is not triggered by push; running it for workflow_dispatch" in failed.err
 
 
+@pytest.mark.slow
 def test_json_log(act: Cli) -> None:
     result = act("workflow_dispatch", "--json")
     lines = [json.loads(line) for line in result.lines]
@@ -139,6 +143,7 @@ def test_hint_for_an_unreadable_event_file_names_the_act_option(act: Cli) -> Non
     assert "--payload" not in stderr
 
 
+@pytest.mark.slow
 def test_failed_run_can_be_resumed(act: Cli, capsys: pytest.CaptureFixture[str]) -> None:
     Path(".secrets").write_text("GITHUB_KEY=abc\n")
     step = "{run: 'echo ${{ secrets.GITHUB_KEY }} | rev; [ -e go ]'}"
@@ -165,6 +170,7 @@ def test_ignored_options_are_reported_once(act: Cli) -> None:
     assert "have no effect" not in act("-l").err
 
 
+@pytest.mark.slow
 def test_uses_the_token_of_the_github_cli(act: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gh = tmp_path / "bin" / "gh"
     gh.write_text("#!/bin/sh\n[ \"$*\" = 'auth token' ] && echo gho_123\n")

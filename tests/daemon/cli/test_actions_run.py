@@ -92,6 +92,7 @@ def test_label_with_an_architecture_requires_that_cpu(
         assert LocalLabels((label,), "none").explain_match(label) == "--label" or served
 
 
+@pytest.mark.slow
 def test_failed_run_can_be_resumed_until_it_succeeds(project: Project) -> None:
     failed = project.start("--env", "WHO=me")
     assert failed.code == 1, failed.err
@@ -150,6 +151,7 @@ def test_warns_about_a_missing_secret(project: Project) -> None:
     assert project.run(str(project.file), "--dry-run", "--secret", "KEY=1").err == ""
 
 
+@pytest.mark.slow
 def test_exits_quietly_on_a_closed_pipe(project: Project, tmp_path: Path) -> None:
     project.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: seq 100000}]}}")
     command = f"{sys.executable} -m coterie.cli workflow run {project.file} --isolation host | head -1"
@@ -190,12 +192,14 @@ def test_dry_run_explains_the_plan_and_runs_nothing(project: Project) -> None:
     assert not directories.get_runs_dir().exists()
 
 
+@pytest.mark.slow
 def test_checked_out_option_provides_the_source_tree(project: Project) -> None:
     project.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: test -e ci.yml}]}}")
     assert project.run(str(project.file)).code == 1
     assert project.run(str(project.file), "--checked-out").code == 0
 
 
+@pytest.mark.slow
 def test_runs_all_workflows_in_a_directory(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
     directory = project.tree / ".github" / "workflows"
     directory.mkdir(parents=True)
@@ -221,6 +225,7 @@ jobs:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [1, 2])
 def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None:
     file = tmp_path / "slow.yml"
@@ -255,6 +260,7 @@ def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None
     assert json.loads(records[-1]) == {"status": "cancelled"}
 
 
+@pytest.mark.slow
 def test_killed_run_can_be_resumed(tmp_path: Path, project: Project) -> None:
     project.file.write_text(
         f"""
@@ -342,6 +348,7 @@ def test_cannot_call_a_workflow_outside_the_repository(tmp_path: Path) -> None:
         assert read_workflow_in_tree(tmp_path / "tree", name) is None
 
 
+@pytest.mark.slow
 def test_skip_other_platforms_reports_what_was_left_out(project: Project) -> None:
     (project.tree / "go").touch()
     assert "--skip-other-platforms" in project.start("-j", "elsewhere").out
@@ -351,12 +358,14 @@ def test_skip_other_platforms_reports_what_was_left_out(project: Project) -> Non
     assert project.start("--skip-other-platforms", "-j", "elsewhere").code == 1
 
 
+@pytest.mark.slow
 def test_offline_label_needs_a_sandbox_that_can_disable_the_network(project: Project) -> None:
     project.file.write_text("on: push\njobs: {a: {runs-on: [self-hosted, offline], steps: [{run: 'true'}]}}")
     assert project.run(str(project.file), "--dry-run", "--json").json()["jobs"][0]["runs"]
     assert "this machine does not match offline" in project.start().out
 
 
+@pytest.mark.slow
 def test_cache_mode_limits_saving_and_restoring(project: Project) -> None:
     save = "[{run: touch f}, {uses: actions/cache/save@v4, with: {path: f, key: '${{ github.job }}'}}]"
 

@@ -107,6 +107,7 @@ def test_from_option_queries_only_that_node(cli: Cli, sources: BlobSources, tmp_
     assert (result.code, "does not have it" in result.err) == (75, True)
 
 
+@pytest.mark.slow
 def test_failed_download_writes_nothing(cli: Cli, sources: BlobSources, tmp_path: Path) -> None:
     cid = compute_file_cid(LARGE)
     for member, node, disconnects in (({}, {cid: LARGE}, True), ({cid: LARGE}, {}, True), ({cid: b"other"}, {}, False)):

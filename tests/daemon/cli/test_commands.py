@@ -57,6 +57,7 @@ def test_status_shows_a_summary(cli: Cli) -> None:
     assert "\x1b" not in result.out
 
 
+@pytest.mark.slow
 def test_last_refers_to_a_newer_local_run(cli: Cli, workflow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(workflow.parent / "state"))
     assert cli("cancel", "last").out == f"{RUN}\n"
@@ -330,6 +331,7 @@ def test_logs_of_all_jobs_are_followed_to_their_end(cli: Cli, fake_daemon: FakeD
     assert sorted(cli("workflow", "logs", "abc", "-f").lines) == ["build | hello", "test  | one", "test  | two"]
 
 
+@pytest.mark.slow
 def test_doctor_works_with_a_daemon_and_without(cli: Cli, tmp_path: Path) -> None:
     for arguments in ((), ("--socket", str(tmp_path / "none.sock"))):
         result = cli("doctor", "--data-dir", str(tmp_path / "data"), "--json", *arguments)

@@ -56,6 +56,7 @@ def test_shows_effective_values_and_their_sources(
 LOGINS = ("ci:hunter2", "hunter2", "ci:p@hunter2", "ci:1/hunter2", "hunter2/x", "ci:hunter2, #?'\\[ hunter2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("login", LOGINS)
 @pytest.mark.parametrize(
     "template",

@@ -139,6 +139,7 @@ def test_watch_says_immediately_why_nothing_started(clone: Clone, capsys: pytest
         watch_with(clone, [])
 
 
+@pytest.mark.slow
 def test_watch_waits_while_a_run_can_still_follow(clone: Clone, capsys: pytest.CaptureFixture[str]) -> None:
     clone.query("remote", "set-url", "origin", "git@alias:acme/app.git")
     assert watch_with(clone, [make_change(awaits_pull_request=True)]) == ["late"]
@@ -221,6 +222,7 @@ def test_a_wrapped_hint_keeps_its_command_on_one_line() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_quiet_run_and_log_failed_show_only_the_failure(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

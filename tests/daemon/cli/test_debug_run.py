@@ -33,6 +33,7 @@ def run_without_terminal(directory: Path, *arguments: str) -> subprocess.Complet
     )
 
 
+@pytest.mark.slow
 def test_failed_jobs_get_the_terminal_in_turn_and_their_results_are_not_reused(tmp_path: Path) -> None:
     workflow = f"""
 on: push

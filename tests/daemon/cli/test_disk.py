@@ -56,6 +56,7 @@ def test_suggests_a_next_step_if_too_little_was_freed(cli: Cli) -> None:
     assert "delete other files" not in cli("disk", "free", "1MiB").err
 
 
+@pytest.mark.system
 def test_a_full_disk_before_the_first_start_is_not_a_dead_end(tiny_disk: Path) -> None:
     fill_disk(tiny_disk / "filler")
     run_coterie("init", "--data-dir", tiny_disk).assert_error(2, "delete other files on that disk")

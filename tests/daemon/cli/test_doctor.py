@@ -49,6 +49,7 @@ def test_fallback_sandbox_does_not_warn_on_submit(cli: Cli, fake_daemon: FakeDae
     assert "turn it on" not in cli("workflow", "submit", str(tmp_path / "ci.yml")).err
 
 
+@pytest.mark.slow
 def test_socket_of_a_failing_daemon_is_not_reported_as_stale(cli: Cli, fake_daemon: FakeDaemon) -> None:
     fake_daemon.broken = True
     output = cli("doctor").out

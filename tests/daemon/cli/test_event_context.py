@@ -54,6 +54,7 @@ def test_pull_request_uses_the_current_branch(tree: Path, cli: Cli) -> None:
     assert "released" not in result.out, "a pull request must not have the ref of the default branch"
 
 
+@pytest.mark.slow
 def test_pull_request_merge_ref_is_the_working_tree(tree: Path, cli: Cli) -> None:
     (tree / "merged.yml").write_text("""
 on: pull_request
@@ -128,6 +129,7 @@ def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, fake_dae
     assert request.git.ref == f"refs/pull/{request.payload['number']}/merge"
 
 
+@pytest.mark.slow
 def test_run_numbers_increase_per_workflow(tree: Path, cli: Cli) -> None:
     file = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'echo number $GITHUB_RUN_NUMBER; test -e go'}]}}"
     for name in ("one.yml", "two.yml"):

@@ -35,6 +35,7 @@ def run_job(coterie: Command, keys: str) -> str:
     return coterie("run", "ci.yml", "-q")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "steps",
     [
@@ -64,6 +65,7 @@ def test_the_error_is_shown_despite_concurrent_steps(coterie: Command, tmp_path:
     assert "earlier 2" not in output
 
 
+@pytest.mark.slow
 def test_status_shows_the_last_lines_of_a_failed_step(coterie: Command) -> None:
     run_job(coterie, f"steps: [{EARLIER}, {TEST}]")
     output = coterie("status", "last")
@@ -71,6 +73,7 @@ def test_status_shows_the_last_lines_of_a_failed_step(coterie: Command) -> None:
     assert "earlier 2" not in output
 
 
+@pytest.mark.slow
 def test_a_background_step_has_its_real_times(coterie: Command) -> None:
     run_job(coterie, f"steps: [{SERVER}, {EARLIER}, {TEST}]")
     [job] = json.loads(coterie("status", "last", "--json"))["steps"]
@@ -78,6 +81,7 @@ def test_a_background_step_has_its_real_times(coterie: Command) -> None:
     assert steps["Server"]["started_at"] < steps["Earlier"]["ended_at"] < steps["Server"]["ended_at"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "status"),
     [
@@ -95,6 +99,7 @@ def test_a_timeout_is_a_failure(coterie: Command, keys: str, status: str) -> Non
         assert len(json.loads(coterie("list", "-s", name, "--json"))["local"]) == (name in ("failure", status))
 
 
+@pytest.mark.slow
 def test_a_quiet_run_shows_only_the_output_of_the_failed_step(coterie: Command) -> None:
     noise = "{background: true, run: 'until test -e go; do sleep 0.02; done; seq -f noise%g 400; touch done'}"
     test = "{run: 'echo got $((40 + 1)); touch go; until test -e done; do sleep 0.02; done; exit 1'}"
@@ -161,6 +166,7 @@ def test_json_list_has_the_failure_of_a_cluster_run(cli: Cli, fake_daemon: FakeD
         assert document["failure"] == document["brief_failure"] == runs[RUN_2]["failure"]
 
 
+@pytest.mark.slow
 def test_list_selects_a_skipped_run_by_its_status_and_by_its_conclusion(coterie: Command) -> None:
     for condition in ("false", "true"):
         run_job(coterie, f"if: {condition}, steps: [{{run: echo}}]")

@@ -129,6 +129,7 @@ def test_a_deadlock_is_explained(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert run.read_failed_logs(capsys).count("deadlock: concurrency group") == 1
 
 
+@pytest.mark.slow
 @everywhere
 def test_a_timeout_in_a_called_workflow_is_reported_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], placement: str
@@ -138,6 +139,7 @@ def test_a_timeout_in_a_called_workflow_is_reported_once(
     assert run.read_failed_logs(capsys).count("the job timed out") == 1
 
 
+@pytest.mark.slow
 async def test_the_overview_counts_timeouts_but_not_tolerated_failures(tmp_path: Path) -> None:
     flaky = f"flaky: {{{LINUX}, continue-on-error: true, steps: [{{run: exit 1}}]}}"
     slow = f"{LINUX}, steps: [{{run: sleep 50}}]"

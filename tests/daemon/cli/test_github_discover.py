@@ -35,6 +35,7 @@ def cli(github, tmp_path, capsys):
     return partial(run_command, capsys, "github", "discover", "--config", str(tmp_path / "settings.yaml"))
 
 
+@pytest.mark.slow
 def test_tagged_workflows_are_listed_with_where_they_run(cli, github):
     result = cli()
     assert [line.split()[1:] for line in result.lines[1:]] == [

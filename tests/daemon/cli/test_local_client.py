@@ -64,6 +64,7 @@ def write_file(directory: Path, name: str, text: str) -> str:
     return str(directory / name)
 
 
+@pytest.mark.slow
 def test_local_run_shows_its_commit_and_the_cause_of_its_failure(local_cli: Cli, tmp_path: Path) -> None:
     tree = tmp_path / "shop"
     subprocess.run(["git", "init", "-qb", "prices", tree], check=True)
@@ -82,6 +83,7 @@ def test_local_run_shows_its_commit_and_the_cause_of_its_failure(local_cli: Cli,
     assert "no runs match" in local_cli("list", "-b", "main").err
 
 
+@pytest.mark.slow
 def test_output_of_a_later_step_does_not_explain_a_silent_failure(local_cli: Cli, tmp_path: Path) -> None:
     steps = 'exit 3\n      - {if: "always()", name: Clean, run: "echo unrelated; exit 1"}'
     assert local_cli("run", write_file(tmp_path, "ci.yml", CI.replace("exit 3", steps)), "-q").code == 1
@@ -90,6 +92,7 @@ def test_output_of_a_later_step_does_not_explain_a_silent_failure(local_cli: Cli
     assert reason in local_cli("status", "last").out
 
 
+@pytest.mark.slow
 def test_status_suggests_the_log_of_a_called_job(local_cli: Cli, tmp_path: Path) -> None:
     (tmp_path / ".github/workflows").mkdir(parents=True)
     called = "on: workflow_call\njobs: {test: {runs-on: ubuntu-latest, steps: [{run: exit 1}]}}"
@@ -99,6 +102,7 @@ def test_status_suggests_the_log_of_a_called_job(local_cli: Cli, tmp_path: Path)
     assert " 'call / test'\nrerun: " in local_cli("status", "last").out
 
 
+@pytest.mark.slow
 def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) -> None:
     assert local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q").code == 1
     listed = local_cli("list")
@@ -130,6 +134,7 @@ def test_inspects_a_stored_execution(local_cli: Cli, tmp_path: Path) -> None:
     assert "exit code 4" in local_cli("explain", "last").out
 
 
+@pytest.mark.slow
 def test_an_execution_that_was_interrupted_is_paused(local_cli: Cli, tmp_path: Path) -> None:
     slow = ETL.replace("echo fetching", "echo fetching; sleep 60")
     command = [sys.executable, "-m", "coterie.cli", "run", write_file(tmp_path, "etl.yaml", slow)]
@@ -159,12 +164,14 @@ def make_interrupted_run(local_cli: Cli, tmp_path: Path) -> Path:
     return run.directory
 
 
+@pytest.mark.slow
 def test_killed_run_is_shown_as_cancelled(local_cli: Cli, tmp_path: Path) -> None:
     make_interrupted_run(local_cli, tmp_path)
     document = local_cli("status", "last", "--json").json()
     assert (document["status"], [job["status"] for job in document["jobs"]]) == ("cancelled", ["cancelled"])
 
 
+@pytest.mark.slow
 def test_inspects_a_run_in_progress_in_another_process(local_cli: Cli, tmp_path: Path) -> None:
     with (make_interrupted_run(local_cli, tmp_path) / "lock").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -177,6 +184,7 @@ def test_inspects_a_run_in_progress_in_another_process(local_cli: Cli, tmp_path:
             next(events)
 
 
+@pytest.mark.slow
 def test_a_damaged_run_does_not_hide_the_others(local_cli: Cli, tmp_path: Path) -> None:
     (make_interrupted_run(local_cli, tmp_path) / "run.jsonl").write_text("{\n")
     local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q")
@@ -208,6 +216,7 @@ def test_finds_a_run_directory_of_an_earlier_version(local_cli: Cli) -> None:
     assert list(iter_local_runs()) == [LocalRun(directory, "1797951683456", True, {})]
 
 
+@pytest.mark.slow
 def test_runs_of_both_kinds_are_listed_together(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -224,6 +233,7 @@ def test_runs_of_both_kinds_are_listed_together(
         assert cli("status", RUN).code == 0
 
 
+@pytest.mark.slow
 def test_rerun_without_a_daemon_suggests_resume(local_cli: Cli, tmp_path: Path) -> None:
     assert "--resume" not in local_cli("rerun", "last").err
     local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q")
@@ -231,6 +241,7 @@ def test_rerun_without_a_daemon_suggests_resume(local_cli: Cli, tmp_path: Path) 
     assert (rejected.code, "run --resume last" in rejected.err) == (69, True)
 
 
+@pytest.mark.slow
 def test_unknown_run_without_a_daemon_suggests_list(local_cli: Cli, tmp_path: Path) -> None:
     assert "coterie list" not in local_cli("logs", "lsat").err
     local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q")

@@ -194,6 +194,7 @@ def test_nothing_heavy_is_imported(fake_daemon: FakeDaemon, tmp_path: Path, argu
     assert (process.returncode, process.stderr.strip()) == (0, "[]")
 
 
+@pytest.mark.slow
 def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None:
     heavy = ("pydantic", "asyncio", "http.client", "email.message", "coterie_protocols.scheduling.runs.run")
     (tmp_path / "ci.yml").write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: echo}]}}")
@@ -231,6 +232,7 @@ def test_hints_repeat_the_command_as_typed(
 LATIN = {**os.environ, "PYTHONIOENCODING": "latin-1", "PYTHONUTF8": "0"}
 
 
+@pytest.mark.slow
 def test_latin_1_terminal_gets_fallback_symbols(tmp_path: Path) -> None:
     text = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: echo é 日}]}}"
     (tmp_path / "ci.yml").write_text(text, "utf-8")

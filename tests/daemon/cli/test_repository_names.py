@@ -14,6 +14,8 @@ from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.fake_triggers import APP, FakeTriggers
 from support.git_repository import WorkTree
 
+pytestmark = pytest.mark.slow
+
 CI = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'echo name=$GITHUB_REPOSITORY.'}]}}\n"
 
 

@@ -44,6 +44,7 @@ def test_secret_is_read_from_stdin_or_a_file_and_never_shown(
     assert ("", "TOKEN") not in fake_daemon.secrets.entries
 
 
+@pytest.mark.slow
 def test_dash_means_stdin_for_every_file_option(
     cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,6 +204,7 @@ def test_submit_sends_its_repository_and_uses_its_secrets(
     ]
 
 
+@pytest.mark.slow
 def test_doctor_warns_about_unscoped_secrets(cli: Cli, stores: ValueStores, tmp_path: Path) -> None:
     def check() -> dict[str, str]:
         checks = cli("doctor", "--data-dir", str(tmp_path / "data"), "--json").json()["checks"]

@@ -57,6 +57,7 @@ def test_only_github_script_gets_a_placeholder_token(
     assert run_action(tmp_path, capsys, uses, files).code == code
 
 
+@pytest.mark.slow
 def test_advice_to_skip_harden_runner_says_that_egress_is_not_blocked(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -121,6 +121,7 @@ def render_lines(overview: dict[str, Any], width: int, height: int) -> list[str]
     return [line.rstrip() for line in text.getvalue().splitlines()]
 
 
+@pytest.mark.slow
 def test_live_screen_updates_and_quits_on_q(tmp_path: Path) -> None:
     daemon = FakeDaemon()
     with serve_fake_daemon(daemon, tmp_path) as socket:

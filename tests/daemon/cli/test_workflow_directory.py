@@ -44,6 +44,7 @@ def repository(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: 
     return repository
 
 
+@pytest.mark.slow
 def test_invalid_file_is_reported_and_the_others_run(repository: Repository) -> None:
     code, out, err = repository.call("run")
     assert code == 65
@@ -52,6 +53,7 @@ def test_invalid_file_is_reported_and_the_others_run(repository: Repository) -> 
     assert "a.yml:3" in err
 
 
+@pytest.mark.slow
 def test_job_is_searched_for_in_all_files(repository: Repository) -> None:
     code, out, _ = repository.call("run", "--job", "TEST")
     assert (code, "it is test" in out, "it is docs" in out) == (0, True, False)
@@ -60,6 +62,7 @@ def test_job_is_searched_for_in_all_files(repository: Repository) -> None:
     assert (code, "no workflow has a job 'tset'" in err, "did you mean: test" in err) == (2, True, True)
 
 
+@pytest.mark.slow
 def test_matrix_filter_skips_files_without_the_key(repository: Repository) -> None:
     (repository.workflows_dir / "a.yml").unlink()
     matrix = "strategy: {matrix: {os: [one, two]}}, steps: [{run: 'echo on ${{ matrix.os }}'}]"
@@ -76,6 +79,7 @@ def test_directory_is_planned_file_by_file(repository: Repository) -> None:
     assert "a.yml:3" in err
 
 
+@pytest.mark.slow
 def test_name_is_resolved_from_any_directory_of_the_repository(
     repository: Repository, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -147,6 +147,7 @@ def test_rejects_invalid_files_and_options(
     assert not any(directories.get_runs_dir().glob("*")) or code == 5
 
 
+@pytest.mark.slow
 def test_ctrl_c_stops_the_execution_and_suggests_resume(tmp_path: Path) -> None:
     file = tmp_path / "nap.yaml"
     file.write_text(NAP)
@@ -172,6 +173,7 @@ def test_ctrl_c_stops_the_execution_and_suggests_resume(tmp_path: Path) -> None:
     assert (resumed.returncode, json.loads(resumed.stdout)["status"]) == (0, "completed")
 
 
+@pytest.mark.slow
 def test_killed_execution_can_be_resumed(tmp_path: Path) -> None:
     file = tmp_path / "nap.yaml"
     file.write_text(NAP)

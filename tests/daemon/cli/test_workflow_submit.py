@@ -140,6 +140,7 @@ def test_problems_include_their_location(cli: Cli, etl: Path) -> None:
     assert '"line": 10' in result.err
 
 
+@pytest.mark.slow
 def test_prints_the_workflow_schema(cli: Cli) -> None:
     document = cli("workflow", "schema", "--json").json()
     assert document["$schema"].endswith("2020-12/schema")

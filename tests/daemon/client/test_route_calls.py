@@ -125,6 +125,7 @@ def find_route(method: str, path: str) -> Route | None:
     return next((route for route in routes if re.sub(r"\{.*?\}", SEGMENT, route.path) == path), None)
 
 
+@pytest.mark.slow
 def test_the_source_calls_declared_routes_and_expects_their_documents() -> None:
     results = [
         (f"{path.relative_to(SOURCE)}:{line}", problem)

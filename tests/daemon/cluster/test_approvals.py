@@ -144,6 +144,7 @@ async def test_a_machine_can_name_itself_as_approver(tmp_path: Path) -> None:
         assert harness.service.environments.set(environment).approvers == (key(1).peer_id,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("file", "subject"), [(PUSH.file, "deploy"), (APPROVAL_FILE, "this pull request from a fork")])
 async def test_only_listed_approvers_can_approve(tmp_path: Path, file: str, subject: str) -> None:
     _, harness = make_two_member_harness(tmp_path)
@@ -166,6 +167,7 @@ async def test_only_listed_approvers_can_approve(tmp_path: Path, file: str, subj
         assert (job.status, job.reason) == ("failure", "rejected: no")
 
 
+@pytest.mark.slow
 async def test_hints_lead_out_when_the_only_approver_was_removed(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     environments = populate_stores(harness).environments

@@ -21,6 +21,7 @@ from protocols.builders import key, run_of
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("placement", ["job", "run"])
 @pytest.mark.parametrize("is_gate", [True, False])
 async def test_a_placeholder_never_runs_steps(tmp_path: Path, placement: Any, is_gate: bool) -> None:

@@ -117,6 +117,7 @@ async def test_replace_invites_a_machine_with_the_same_name_and_roles(
         assert get_peer_id(FOUNDER) in harness.peer_harness.replica.state.members
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("autojump_clock")
 async def test_removal_invalidates_the_events_since_a_given_run(tmp_path: Path) -> None:
     history = build_coterie()

@@ -45,6 +45,7 @@ jobs:
     ).run
 
 
+@pytest.mark.slow
 async def test_a_rerun_warns_only_if_it_may_roll_back(tmp_path: Path) -> None:
     async def warns() -> bool:
         rerun = await node.service.rerun(old, RerunRequest(failed=True))
@@ -144,6 +145,7 @@ async def test_a_list_gives_the_reason_of_a_superseded_run(tmp_path: Path) -> No
         assert new in reason
 
 
+@pytest.mark.slow
 async def test_only_a_rerun_that_deploys_after_a_newer_run_is_a_rollback(tmp_path: Path, capsys) -> None:
     async def rerun(job: str) -> RunRow:
         node.peer_harness.wall_ms += 1

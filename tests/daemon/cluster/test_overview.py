@@ -138,6 +138,7 @@ async def test_runs_are_paginated_and_filtered(history: RunHistory) -> None:
         await list_run_ids(overview, before="a" * 26)
 
 
+@pytest.mark.slow
 async def test_a_run_is_found_by_its_commit(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     async with harness.peer_harness.start():
@@ -151,6 +152,7 @@ async def test_a_run_is_found_by_its_commit(tmp_path: Path) -> None:
         assert (await overview.get_row(run)).title == "Fix the parser"
 
 
+@pytest.mark.slow
 async def test_a_run_is_found_by_its_name_and_number(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     async with harness.peer_harness.start():
@@ -233,6 +235,7 @@ async def test_a_cached_row_is_invalidated_by_a_change(history: RunHistory) -> N
     assert index.get_entry(run) is not before
 
 
+@pytest.mark.slow
 async def test_the_row_of_an_active_run_stays_up_to_date(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     async with harness.peer_harness.start():
@@ -354,6 +357,7 @@ async def hang(peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[byt
     yield
 
 
+@pytest.mark.slow
 async def test_pending_changes_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_index, "PENDING_CHANGES_MAX", 2)
     _, harness = make_two_member_harness(tmp_path)

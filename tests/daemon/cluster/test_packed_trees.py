@@ -29,6 +29,7 @@ def pack(directory: Path, *, for_others: bool) -> Path:
     return directory / "source.tar"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_plain_files", [False, True])
 async def test_older_members_cannot_take_the_jobs(
     has_plain_files: bool, tmp_path: Path, autojump_clock: MockClock

@@ -27,7 +27,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, NEWCOMER, PUSH, SUBMITTER, WORKER, Member, Team
 from protocols.builders import key
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
 
 OWNER = "git.example.org/acme"
 ALL, WEB = f"{OWNER}/*", f"{OWNER}/web-*"

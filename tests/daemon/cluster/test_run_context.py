@@ -136,6 +136,7 @@ async def test_a_run_links_to_its_forge(branch: Branch, provenance: Provenance, 
     assert row.commit_url == (pull_request_url and f"{provenance.server_url}/a/b/commit/{'1' * 40}")
 
 
+@pytest.mark.slow
 async def test_the_request_has_default_inputs_and_shows_them_as_text(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     async with harness.peer_harness.start():

@@ -193,6 +193,7 @@ async def test_an_intact_store_passes_verification(harness: ServiceHarness) -> N
     assert view.live_digest == view.rebuilt_digest
 
 
+@pytest.mark.slow
 async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
     """Flip one bit in several stored events in turn. SQLite itself detects none of these changes."""
     path = tmp_path / "coterie.db"

@@ -400,6 +400,7 @@ async def test_a_run_that_skips_all_jobs_is_skipped_and_resolves_no_failure(tmp_
             assert {row.run for row in page.rows} == expected
 
 
+@pytest.mark.slow
 async def test_a_whole_run_reports_every_reason_and_tolerated_failure(tmp_path: Path) -> None:
     request = build(
         f"flaky: {{continue-on-error: true, {LINUX}, steps: [{{run: exit 1}}]}}, "

@@ -4,6 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -196,6 +197,7 @@ def _may_start(harness: AdmissionHarness, request: StepRequest, running: Counter
     return not full and not harness.paused.intersection(names)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 3), st.booleans()), min_size=1, max_size=200), st.integers(1, 4))
 def test_two_busy_workflows_get_equal_shares(ends: list[tuple[int, bool]], half: int) -> None:
     """Two workflows keep the same number of running steps, regardless of the order in which steps end."""
@@ -210,6 +212,7 @@ def test_two_busy_workflows_get_equal_shares(ends: list[tuple[int, bool]], half:
         assert {harness.count("v"), harness.count("u")} == {half}
 
 
+@pytest.mark.slow
 @given(st.integers(2, 6), st.lists(st.sampled_from([1.0, 3.0]), min_size=20, max_size=60))
 def test_large_request_is_not_starved(capacity: int, small: list[float]) -> None:
     """A large request starts even though a new small request arrives whenever one ends."""

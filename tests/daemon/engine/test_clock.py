@@ -58,6 +58,7 @@ def test_wall_clock_jump_has_no_effect(ahead_ms: int, options: dict[str, Any], t
     anyio.run(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", ["wait", "retry"])
 def test_restart_with_earlier_clock_does_not_extend_a_wait(tmp_path: Path, task: str) -> None:
     async def main() -> None:

@@ -297,6 +297,7 @@ def test_layer_ordering_avoids_crossings() -> None:
     assert sorted("abc", key=place.__getitem__) == [needed[n] for n in sorted("xyz", key=place.__getitem__)]
 
 
+@pytest.mark.slow
 def test_rendering_a_dense_graph_is_linear_in_its_edges() -> None:
     def make_dense(edges: int) -> Diagram:
         count = isqrt(2 * edges)

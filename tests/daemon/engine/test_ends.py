@@ -68,6 +68,7 @@ anyio.run(main, backend=sys.argv[1])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_program_exits_although_step_functions_hang(backend: str, tmp_path: Path) -> None:
     process = subprocess.run(
@@ -103,6 +104,7 @@ def test_warns_when_async_step_blocks_past_its_timeout(
     assert "blocks timed out after 0.01 s: an async function that blocks stalls all other steps" in caplog.text
 
 
+@pytest.mark.slow
 def test_async_step_that_blocks_forever_is_interrupted(execute: Execute) -> None:
     attempts: list[str] = []
 
@@ -132,6 +134,7 @@ class WarningRecorder(logging.Handler):
         self.event.set()
 
 
+@pytest.mark.slow
 def test_warns_about_long_blocking_within_the_timeout(execute: Execute, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop_watchdog, "WARNING_POLLS", 1)
     recorder, log = WarningRecorder(), logging.getLogger("coterie.engine")
@@ -180,6 +183,7 @@ except WorkflowFailed as failed:
 """
 
 
+@pytest.mark.slow
 def test_program_exits_although_to_thread_hangs_in_an_async_step(tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(HANGS_IN_TO_THREAD)
     process = subprocess.run(
@@ -208,6 +212,7 @@ print(workflow(id="w")(lambda: blocks()).options(store="w.db", key="k")())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["raises", "returns"])
 def test_one_ctrl_c_ends_a_script_whose_async_step_blocks(tmp_path: Path, then: str) -> None:
     def run() -> subprocess.CompletedProcess[str]:

@@ -453,6 +453,7 @@ def test_result_placeholders_in_arguments(run: Run) -> None:
     run(main)
 
 
+@pytest.mark.slow
 def test_wait_duration_counts_across_restarts(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         for interrupted in (True, False):

@@ -90,12 +90,14 @@ def test_retry_after_date_needs_the_current_time() -> None:
     assert parse_retry_after("90", None) == 90.0
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_any_header_is_a_bounded_wait_or_none(text: str) -> None:
     seconds = parse_retry_after(text, NOW_S)
     assert seconds is None or 0.0 <= seconds <= RETRY_AFTER_S_MAX
 
 
+@pytest.mark.slow
 @given(st.text(st.characters()), st.integers(100, 200))
 def test_truncated_text_is_utf8_and_keeps_both_ends(text: str, limit: int) -> None:
     result = truncate_middle(text, limit)

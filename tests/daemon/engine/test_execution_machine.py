@@ -315,6 +315,7 @@ def test_explain_describes_each_state() -> None:
 RANDOMS = st.randoms(use_true_random=False)
 
 
+@pytest.mark.slow
 @given(RANDOMS)
 @settings(max_examples=150)
 def test_any_event_order_matches_the_reference_model(random: Random) -> None:
@@ -326,6 +327,7 @@ def test_any_event_order_matches_the_reference_model(random: Random) -> None:
     )
 
 
+@pytest.mark.slow
 @given(RANDOMS)
 @settings(max_examples=150)
 def test_restart_at_any_point_gives_the_same_result(random: Random) -> None:
@@ -348,6 +350,7 @@ def test_restart_at_any_point_gives_the_same_result(random: Random) -> None:
         assert set(completed) == {node for node in undone if node < count}
 
 
+@pytest.mark.slow
 @given(RANDOMS, st.booleans())
 @settings(max_examples=200)
 def test_invariants_hold_under_random_commands(random: Random, fail_fast: bool) -> None:

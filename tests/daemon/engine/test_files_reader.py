@@ -383,6 +383,7 @@ def make_large_document(count: int) -> dict[str, Any]:
     return {"coterie": 1, "inputs": {"path": {"required": True}}, "steps": steps}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dump", [partial(yaml.safe_dump, sort_keys=False), json.dumps], ids=["yaml", "json"])
 def test_parsing_is_linear_in_the_number_of_steps(dump) -> None:
     read(dump(make_large_document(10)))  # so that imports are not counted

@@ -24,6 +24,7 @@ def matches_schema(steps: Any, **head: Any) -> bool:
     return valid
 
 
+@pytest.mark.slow
 def test_committed_schema_is_up_to_date() -> None:
     assert SCHEMA_FILE.read_text(encoding="utf-8") == render_schema(), "run: python -m coterie.engine.files.file_model"
     Draft202012Validator.check_schema(json.loads(render_schema()))

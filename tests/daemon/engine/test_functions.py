@@ -412,6 +412,7 @@ def run_with_pool(
     run_on_backend(backend, main, seconds)
 
 
+@pytest.mark.slow
 @backends
 def test_function_runs_in_a_worker_process(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
@@ -429,6 +430,7 @@ def test_function_runs_in_a_worker_process(backend: str, tmp_path: Path) -> None
     run_with_pool(backend, tmp_path, test)
 
 
+@pytest.mark.slow
 @backends
 def test_async_functions(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
@@ -440,6 +442,7 @@ def test_async_functions(backend: str, tmp_path: Path) -> None:
     run_with_pool(backend, tmp_path, test)
 
 
+@pytest.mark.slow
 @backends
 def test_the_context_reaches_the_function(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
@@ -464,6 +467,7 @@ def test_the_context_reaches_the_function(backend: str, tmp_path: Path) -> None:
     run_with_pool(backend, tmp_path, test)
 
 
+@pytest.mark.slow
 @backends
 def test_failures_keep_type_text_traceback_and_class(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
@@ -495,6 +499,7 @@ def test_failures_keep_type_text_traceback_and_class(backend: str, tmp_path: Pat
     run_with_pool(backend, tmp_path, test)
 
 
+@pytest.mark.slow
 @backends
 def test_worker_crash_fails_only_that_attempt(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
@@ -512,6 +517,7 @@ def test_worker_crash_fails_only_that_attempt(backend: str, tmp_path: Path) -> N
     run_with_pool(backend, tmp_path, test)
 
 
+@pytest.mark.slow
 @backends
 def test_cancellation_kills_the_worker_and_its_children(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
@@ -530,6 +536,7 @@ def test_cancellation_kills_the_worker_and_its_children(backend: str, tmp_path: 
     run_with_pool(backend, tmp_path, test)
 
 
+@pytest.mark.slow
 def test_worker_count_is_bounded_and_idle_workers_are_evicted(tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.mkdir()
@@ -554,6 +561,7 @@ def test_worker_count_is_bounded_and_idle_workers_are_evicted(tmp_path: Path) ->
     run_with_pool("trio", tmp_path, test, settings)
 
 
+@pytest.mark.slow
 @backends
 def test_idle_workers_end(backend: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers_module, "IDLE_S", 0.05)
@@ -609,6 +617,7 @@ def test_other_interpreter_can_import_this_package(tmp_path: Path) -> None:
     run_with_pool("trio", tmp_path, test)
 
 
+@pytest.mark.slow
 def test_user_modules_take_precedence_but_cannot_shadow_coterie(tmp_path: Path) -> None:
     (tmp_path / "coterie").mkdir()
     (tmp_path / "coterie" / "__init__.py").write_text("raise RuntimeError('hidden')")
@@ -646,6 +655,7 @@ ENGINE = textwrap.dedent(
 )
 
 
+@pytest.mark.slow
 def test_workers_die_with_an_engine_that_is_killed(tmp_path: Path) -> None:
     (tmp_path / "jobs.py").write_text(MODULE)
     engine = subprocess.Popen([sys.executable, "-c", ENGINE, str(tmp_path), str(Path(__file__).parents[2])])

@@ -127,6 +127,7 @@ def test_cycle_is_reported_as_a_path(ids: str, needs: str, path: str) -> None:
         StepGraph(ids, needs)
 
 
+@pytest.mark.slow
 @given(st.lists(st.sets(st.integers(0, 6), max_size=3), min_size=1, max_size=7))
 def test_graph_is_rejected_exactly_when_it_has_a_cycle(needs: list[set[int]]) -> None:
     count = len(needs)

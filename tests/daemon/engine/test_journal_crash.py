@@ -76,6 +76,7 @@ def _matches(journal: SqliteJournal, calls: list[Call], last: bool) -> bool:
     return True
 
 
+@pytest.mark.slow
 def test_killed_writer_loses_no_acknowledged_commit(tmp_path: Path) -> None:
     process = _run("kill", str(tmp_path / "journal.db"))
     assert (process.returncode, process.stdout) == (0, f"{KILLS} kills, nothing lost\n"), (
@@ -107,6 +108,7 @@ def _simulate_cuts(
             yield len(disk.marks)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("durability", ["strict", "relaxed"])
 def test_power_cut_loses_no_acknowledged_commit(tmp_path: Path, durability: Durability) -> None:
     """Relaxed durability may lose the most recent commits. Strict durability loses none."""
@@ -125,6 +127,7 @@ def test_power_cut_loses_no_acknowledged_commit(tmp_path: Path, durability: Dura
     assert lost <= 0 if durability == "strict" else lost > 0
 
 
+@pytest.mark.system
 def test_power_cut_during_pruning_leaves_no_partial_execution(tmp_path: Path) -> None:
     disk, records = _record_writes(tmp_path, "prune")
     model = JournalModel()

@@ -220,6 +220,7 @@ def test_file_system_without_wal_or_lock_support(path: Path, monkeypatch: pytest
         SqliteJournal(path)
 
 
+@pytest.mark.slow
 def test_concurrent_writer_is_reported_as_the_cause(journal: SqliteJournal, path: Path) -> None:
     journal.create(make_execution_record(1))
     with closing(sqlite3.connect(path, isolation_level=None)) as other:

@@ -59,6 +59,7 @@ def test_pruning_deletes_old_finished_executions(journal: SqliteJournal, path: P
     assert counts == [2, 2, 1, 0, 0, 1]
 
 
+@pytest.mark.slow
 def test_pruning_reclaims_pages_and_files(journal: SqliteJournal, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_file, "VACUUM_PAGES_MAX", 16)
     monkeypatch.setattr(journal_retention, "BATCH_BYTES_MAX", 5_000)
@@ -107,6 +108,7 @@ def test_pruning_works_in_batches_and_resumes_after_restart(path: Path, monkeypa
     assert [file.name for file in path.with_name("journal.db.results").glob("??/*")] == ["note"]
 
 
+@pytest.mark.slow
 def test_compact_truncates_a_large_wal(journal: SqliteJournal, path: Path) -> None:
     journal.create(make_execution_record(1), [make_completed_row(position, b"x" * 100) for position in range(10_000)])
     log = path.with_name("journal.db-wal")

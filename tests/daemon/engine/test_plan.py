@@ -111,6 +111,7 @@ def test_self_dependency_is_reported_with_other_cycles() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_long_cycles_are_shortened_and_many_are_counted() -> None:
     long = {f"s{number}": f"s{(number + 1) % 1000}" for number in range(1000)}
     (message,) = get_problems(make_spec(long))
@@ -123,6 +124,7 @@ def test_long_cycles_are_shortened_and_many_are_counted() -> None:
     assert messages[0] == "… and 10 more dependency cycles" or messages[-1].startswith("… and 10")
 
 
+@pytest.mark.slow
 def test_long_cycle_needs_no_recursion() -> None:
     ring = {f"s{number}": f"s{(number + 1) % 10_000}" for number in range(10_000)}
     assert len(get_problems(make_spec(ring))) == 1

@@ -12,6 +12,8 @@ from coterie.engine.planning.cycles import find_cycles, find_cyclic_components
 from coterie.engine.planning.plan import make_plan
 from coterie.engine.planning.spec_values import InvalidSpec
 
+pytestmark = pytest.mark.slow
+
 Graph = dict[int, list[int]]
 
 

@@ -54,6 +54,7 @@ def _assert_durable(store: Path, started: list[str]) -> None:
                 assert journal.result(record.id, position) == str(values[position]).encode()
 
 
+@pytest.mark.system
 def test_power_cut_preserves_the_dependencies_of_started_steps(tmp_path: Path) -> None:
     directory, log = tmp_path / "live", tmp_path / "log"
     directory.mkdir()
@@ -79,6 +80,7 @@ def test_power_cut_preserves_the_dependencies_of_started_steps(tmp_path: Path) -
     assert checked > CUTS // 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kills", [4, *mark_nightly([12])])
 def test_repeatedly_killed_engine_finishes_its_run(kills: int) -> None:
     counters = kill_until(kills, seed=20)

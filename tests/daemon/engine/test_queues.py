@@ -59,6 +59,7 @@ def test_empty_fair_share_queue() -> None:
     assert queue.size == 0
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["join", "leave", "more", "less", "ask"]), st.integers(0, 4)), max_size=80))
 def test_peek_always_returns_a_least_busy_member(operations: list[tuple[str, int]]) -> None:
     members = [FakeMember(name) for name in "abcde"]
@@ -112,6 +113,7 @@ def drain(queue: RequestQueue) -> list[tuple[float, int]]:
     return order
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["push", "take", "withdraw"]), st.integers(0, 20)), max_size=200))
 def test_requests_are_ordered_despite_withdrawals(operations: list[tuple[str, int]]) -> None:
     queue, queued = RequestQueue(), list[StepRequest]()

@@ -184,6 +184,7 @@ def test_string_resembling_an_unknown_result_is_allowed() -> None:
 texts = some.lists(some.sampled_from(["${{", "}}", "'", " inputs.day ", "$", "{", "1", "\n"])).map("".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(texts)
 def test_any_string_is_passed_unchanged(text: str) -> None:
@@ -194,6 +195,7 @@ def test_any_string_is_passed_unchanged(text: str) -> None:
     assert workflow(id="w")(passes)() == (text, {text: (text,), 1: 2}, [(text, right), ((text, 3), right)])
 
 
+@pytest.mark.slow
 def test_strings_reach_a_worker_process_unchanged() -> None:
     text = "run: echo ${{ github.sha }} ${{"
     passes = workflow(id="w")(lambda: pair.map([text], right=text))

@@ -165,6 +165,7 @@ COMPLETED: Mapping[str, Any] = {"result": "success", "outputs": {"state": "compl
 SKIPPED: Mapping[str, Any] = {"result": "skipped", "outputs": {}}
 
 
+@pytest.mark.slow
 def test_steps_pass_results_through_job_outputs(etl: Job) -> None:
     fetch = etl.run("fetch")
     assert (fetch.code, fetch.outputs) == (0, {"state": "completed", "arm": "", "result": "[0,1,2]", "error": ""})
@@ -191,6 +192,7 @@ def test_steps_pass_results_through_job_outputs(etl: Job) -> None:
     assert etl.run("outputs", {"report": report.need()}).outputs["result"] == '{"total":8}'
 
 
+@pytest.mark.slow
 def test_later_attempt_keeps_the_idempotency_key(etl: Job) -> None:
     repeated = etl.wait(etl.start(etl.environment("fetch", {}, attempt=2)))
     assert (repeated.code, repeated.outputs["result"]) == (0, "[0,1,2]")
@@ -213,6 +215,7 @@ def test_failure_is_reported_with_its_class(etl: Job) -> None:
     assert "ValueError: no good" in broken.lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fits", "chars", "bytes", "object"])
 def test_oversized_or_unserializable_result_fails(tmp_path: Path, kind: str) -> None:
     config = {"function": "etl:large", "args": [kind]}
@@ -232,6 +235,7 @@ def test_oversized_or_unserializable_result_fails(tmp_path: Path, kind: str) -> 
             assert "placement run" in outcome.lines[-1]
 
 
+@pytest.mark.slow
 def test_sigterm_cancels_the_step(tmp_path: Path) -> None:
     job = Job(tmp_path, WorkflowSpec("w", steps=(StepSpec("slow", "process", config={"function": "etl:slow"}),)))
     process = job.start(job.environment("slow", {}))
@@ -242,6 +246,7 @@ def test_sigterm_cancels_the_step(tmp_path: Path) -> None:
     assert (outcome.code, outcome.outputs["state"]) == (143, "cancelled")
 
 
+@pytest.mark.slow
 def test_whole_workflow_logs_progress(tmp_path: Path) -> None:
     job = Job(tmp_path, read_workflow_text(ETL, "etl.yml"), "run")
     outcome = job.run("")

@@ -166,6 +166,7 @@ async def test_pruned_execution_leaves_no_files(tmp_path: Path) -> None:
         assert executions.queries.get_view(unfinished.id).status == "running"
 
 
+@pytest.mark.slow
 async def test_oldest_logs_are_emptied_when_over_quota(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():

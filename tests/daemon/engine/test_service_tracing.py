@@ -158,6 +158,7 @@ async def test_collector_receives_spans_over_otlp(tmp_path: Path, collector: Col
     assert names == {"run flow", "step a", "a attempt 1"}
 
 
+@pytest.mark.slow
 async def test_unreachable_collector_does_not_affect_executions(tmp_path: Path) -> None:
     tracing = open_tracing("http://127.0.0.1:9", RESOURCE)
     executions = make_executions(tmp_path, tracing)

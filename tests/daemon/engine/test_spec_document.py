@@ -91,6 +91,7 @@ workflows = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(workflows)
 def test_round_trip(spec: WorkflowSpec) -> None:
@@ -100,6 +101,7 @@ def test_round_trip(spec: WorkflowSpec) -> None:
     assert spec_to_bytes(read) == data
 
 
+@pytest.mark.slow
 @settings(max_examples=80)
 @given(json_values | st.dictionaries(st.sampled_from([*HEAD, "steps", "inputs", "priority", "x"]), json_values))
 def test_arbitrary_document_is_parsed_or_rejected(value: Any) -> None:
@@ -108,6 +110,7 @@ def test_arbitrary_document_is_parsed_or_rejected(value: Any) -> None:
         spec_from_json(document)
 
 
+@pytest.mark.slow
 @settings(max_examples=80)
 @given(
     st.lists(

@@ -223,6 +223,7 @@ def test_invalid_or_different_config_is_checked_again() -> None:
         assert StepExecutorFactory.check_step(StepSpec("a", "wait", config=bad)) != []
 
 
+@pytest.mark.slow
 def test_factory_import_is_lightweight() -> None:
     heavy = ("httpx", "jsonschema", "importlib.metadata", "coterie.engine.steps.http", "sqlite3", "trio", "asyncio")
     code = f"import sys, coterie.engine.steps.factory; print([m for m in {heavy!r} if m in sys.modules])"

@@ -51,6 +51,7 @@ def test_functions_in_this_process(backend: str) -> None:
     run_on_backend(backend, main)
 
 
+@pytest.mark.slow
 @backends
 @pytest.mark.parametrize("start", ["etl()", "etl.submit()", "etl.register('nightly', cron='0 3 * * *')"])
 def test_a_script_does_not_start_itself_again_in_its_steps(backend: str, tmp_path: Path, start: str) -> None:
@@ -68,6 +69,7 @@ def test_a_script_does_not_start_itself_again_in_its_steps(backend: str, tmp_pat
     run_on_backend(backend, main)
 
 
+@pytest.mark.slow
 @backends
 def test_functions_in_worker_processes(backend: str, tmp_path: Path) -> None:
     (tmp_path / "etl.py").write_text(
@@ -102,6 +104,7 @@ def test_functions_in_worker_processes(backend: str, tmp_path: Path) -> None:
     run_on_backend(backend, main)
 
 
+@pytest.mark.slow
 def test_registered_functions_are_sent_by_their_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "registered_e1.py").write_text("import os\ndef process_id(): return os.getpid()\n")
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
@@ -135,6 +138,7 @@ def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: p
     run_on_backend("trio", main)
 
 
+@pytest.mark.slow
 def test_references_to_other_steps(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as harness:

@@ -123,6 +123,7 @@ def test_names_are_escaped() -> None:
     assert not list(root.iter(f"{SVG}script"))
 
 
+@pytest.mark.slow
 def test_shows_only_the_longest_steps_and_latest_attempts() -> None:
     many = [AttemptBar(f"s{n}", 1, n, n, n + n, "completed") for n in range(10_000)]
     rendered, picture = render_timeline_text(many, 20_000), render_timeline_svg(many, 20_000)

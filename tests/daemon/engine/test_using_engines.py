@@ -155,6 +155,7 @@ def load():
 """
 
 
+@pytest.mark.slow
 def test_worker_processes_forward_tracebacks_and_logs(tmp_path: Path) -> None:
     (tmp_path / "apart_logs.py").write_text(APART)
     lines: list[str] = []
@@ -281,6 +282,7 @@ def test_map_fails_early_when_results_are_too_large(tmp_path: Path, isolated: bo
     anyio.run(main)
 
 
+@pytest.mark.slow
 def test_result_cache_is_bounded(tmp_path: Path) -> None:
     journal = SqliteJournal(tmp_path / "engine.db")
     journal.create(ExecutionRecord("ex-1", "w", "w", b"{}", "hash", 0))
@@ -345,6 +347,7 @@ def test_a_large_result_is_read_once_for_all_calls_of_a_map(tmp_path: Path, monk
     assert len(read) < 10
 
 
+@pytest.mark.slow
 def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -97,6 +97,7 @@ def types_of(value: Any) -> Any:
     return (type(value), [*map(types_of, value)]) if isinstance(value, list | tuple) else type(value)
 
 
+@pytest.mark.slow
 @given(anything)
 def test_any_value_round_trips(value: Any) -> None:
     for leaf in (pickle_value, pickle_with_json):
@@ -109,6 +110,7 @@ def test_any_value_round_trips(value: Any) -> None:
     assert decode_value(make_portable(document)) == value
 
 
+@pytest.mark.slow
 @given(anything)
 def test_public_form_is_json(value: Any) -> None:
     if "$python:" in repr(value):
@@ -140,6 +142,7 @@ def handed_on(values: list[Any]) -> list[Any]:
     return back
 
 
+@pytest.mark.slow
 @settings(max_examples=20, deadline=None)
 @given(some.lists(anything, min_size=8, max_size=8))
 def test_steps_and_maps_preserve_values(values: list[Any]) -> None:
@@ -153,6 +156,7 @@ def test_steps_and_maps_preserve_values(values: list[Any]) -> None:
     anyio.run(main)
 
 
+@pytest.mark.slow
 def test_worker_processes_preserve_values() -> None:
     values: list[Any] = []
 
@@ -263,6 +267,7 @@ for result in asyncio.run(orders.engine().resume()):
 """
 
 
+@pytest.mark.slow
 def test_another_program_resumes_an_execution_of_a_script(tmp_path: Path) -> None:
     (tmp_path / "orders.py").write_text(SCRIPT)
     (tmp_path / "other.py").write_text(OTHER)
@@ -271,6 +276,7 @@ def test_another_program_resumes_an_execution_of_a_script(tmp_path: Path) -> Non
     assert reported.stdout == "completed True\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", [True, False])
 def test_worker_functions_receive_other_results(tmp_path: Path, store: bool) -> None:
     (tmp_path / "orders_apart.py").write_text(
@@ -359,6 +365,7 @@ def test_one_shot_iterator_becomes_a_list(tmp_path: Path) -> None:
     anyio.run(main)
 
 
+@pytest.mark.slow
 def test_infinite_iterator_fails() -> None:
     with pytest.raises(ConfigurationFailure, match="a count yielded more than"):
         materialize_iterators(itertools.count())

@@ -74,6 +74,7 @@ async def test_the_activity_names_who_pushed_the_head(scratch):
     assert (response.json()[0]["after"], bool(response.json()[0]["actor"]["login"])) == (scratch.commit, True)
 
 
+@pytest.mark.slow
 async def test_statuses_are_listed_newest_first_and_reject_emoji(scratch):
     context = f"coterie-check-{secrets.token_hex(4)}"
     for state in ("pending", "success"):
@@ -91,6 +92,7 @@ async def test_only_an_app_creates_check_runs(scratch):
     assert raised.value.status == 403
 
 
+@pytest.mark.slow
 async def test_a_workflow_is_disabled_and_enabled_by_its_file_name(scratch):
     states = []
     for step in ("disable", "enable"):
@@ -112,6 +114,7 @@ async def test_the_first_listed_run_has_the_highest_number(scratch):
     assert not (await actions.fetch_states()).is_turned_off
 
 
+@pytest.mark.slow
 async def test_a_ruleset_is_told_apart_from_a_protection_rule(scratch):
     conditions = {"ref_name": {"include": ["~DEFAULT_BRANCH"], "exclude": []}}
     ruleset = {

@@ -20,6 +20,8 @@ from support.fake_forge.state import ForgeState
 from support.relay_harness import TOKEN, open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
+pytestmark = pytest.mark.slow
+
 FILES = {"action.yml": "name: private", f"{WORKFLOWS_DIR}/build.yml": f"on: workflow_call\n{JOBS}"}
 ACCESS = "GET /repos/{owner}/{repo}/actions/permissions/access"
 

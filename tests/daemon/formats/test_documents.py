@@ -25,11 +25,13 @@ class TreeView:
     schema: Literal["tree/1"] = "tree/1"
 
 
+@pytest.mark.slow
 def test_documents_match_the_views() -> None:
     for path, module in generate().items():
         assert (path.read_text() if path.exists() else "") == module, f"{path} is outdated; run: make generate"
 
 
+@pytest.mark.slow
 def test_the_generator_does_not_import_its_own_output() -> None:
     """Otherwise it could not add a type that the source already imports."""
     code = "import sys, support.generate_documents as g; g.generate(); print(*sys.modules)"

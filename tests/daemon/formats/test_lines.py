@@ -3,6 +3,7 @@
 import io
 from collections.abc import Sequence
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -32,6 +33,7 @@ SECRETS = ("s3cret", "t0ken-of-20-letters!")
 PARTS = st.lists(st.sampled_from([*SECRETS, "x", "yy", " ", "\n", "zzzzzzzzzzzzzzzzzzz"]), max_size=30)
 
 
+@pytest.mark.slow
 @given(PARTS, st.integers(3, 25), st.integers(1, 40))
 def test_secret_is_never_split_across_lines(parts: list[str], chars_max: int, read_bytes: int) -> None:
     masker, text = Masker(SECRETS), "".join(parts)

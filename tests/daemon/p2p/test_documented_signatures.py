@@ -303,6 +303,7 @@ def errors_with_daemon(tmp_path_factory):
         return run_scripts(CASES, directory / "scripts", daemon.socket)
 
 
+@pytest.mark.slow
 def test_signatures_without_a_daemon(errors_without_daemon) -> None:
     assert not any(errors_without_daemon.values()), format_errors(errors_without_daemon)
 

@@ -30,6 +30,7 @@ def run_example(command: list[str], directory: Path) -> str:
     return process.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PYTHON)
 def test_python_example_prints_the_expected_output(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_text(PYTHON[name])
@@ -37,6 +38,7 @@ def test_python_example_prints_the_expected_output(name: str, tmp_path: Path) ->
     assert run_example([sys.executable, "-W", "error", name], tmp_path) == PRINTED[name]
 
 
+@pytest.mark.slow
 def test_shell_example_prints_the_expected_output(tmp_path: Path) -> None:
     (example,) = SHELL
     assert run_example(["sh", "-euc", example + "coterie p2p-workflow status --json"], tmp_path).startswith("page-1\n{")

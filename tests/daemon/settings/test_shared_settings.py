@@ -19,6 +19,8 @@ from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 from support.peer_harness import PeerHarness
 from support.servers import LAPTOP, SERVER, build_history, continue_history
 
+pytestmark = pytest.mark.slow
+
 URL = "https://ci.example.org"
 VALUES = {
     "notify": "{url: 'https://alerts.example.org/hidden', secret: hidden}",

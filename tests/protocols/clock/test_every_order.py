@@ -60,6 +60,7 @@ def generate_orders(events: Sequence[Event], delivered: frozenset[Cid] = frozens
             yield from ([event, *suffix] for suffix in generate_orders(others, delivered | {event.cid}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rules", [True, False])
 def test_every_order_of_every_small_history_converges(rules: bool) -> None:
     for pen in generate_histories(rules=rules):

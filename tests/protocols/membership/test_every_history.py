@@ -34,6 +34,8 @@ from protocols.membership.sides import (
 )
 from protocols.snapshot_observer import ObserverSnapshot
 
+pytestmark = pytest.mark.slow
+
 
 def generate_pairs(moves: int) -> Iterator[tuple[EventBuilder, EventBuilder]]:
     """Yield all unordered pairs of sides with `moves` moves in total."""

@@ -38,6 +38,7 @@ def run_all(tasks: Sequence[TaskSpec]) -> Callable[[], object]:
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [independent_jobs, matrix])
 def test_cost_per_job_does_not_grow_with_run_size(shape: Callable[[int], list[TaskSpec]]) -> None:
     assert has_linear_line_count(lambda count: run_all(shape(count)), FEW)

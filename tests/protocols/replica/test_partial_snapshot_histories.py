@@ -20,6 +20,8 @@ from protocols.builders import key
 from protocols.histories import KINDS, Move, Observer, small
 from protocols.replica.test_pruning_histories import NOW, WORDS, Coterie, Peer
 
+pytestmark = pytest.mark.slow
+
 JOINING_PEER = 9
 EARLIER = tuple(kind for kind in (*KINDS, *WORDS) if kind != "fork")
 """The move kinds without forks, because a forked clock has no partial snapshots."""

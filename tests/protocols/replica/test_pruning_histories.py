@@ -141,6 +141,7 @@ histories = given(moves, later, st.integers(2, 30), st.sampled_from([1, 2, 600])
 """Moves before and after a checkpoint, the number of old events, and the number of authors per event."""
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @histories
 def test_peers_agree_regardless_of_when_they_prune(

@@ -339,6 +339,7 @@ def test_an_observers_ops_change_nothing() -> None:
     assert not of(effects, FetchBlobs)
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(moves, st.integers(0, 2**32))
 def test_replica_survives_any_history_in_any_order(moves: list[Move], seed: int) -> None:

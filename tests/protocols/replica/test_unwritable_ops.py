@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.stimuli import NoteWritten, RunSubmitted, TaskEnded, TaskResult
 from protocols.builders import PLAN, EventBuilder, key, spec, submit
 from protocols.replica_harness import ReplicaHarness, of
+
+pytestmark = pytest.mark.slow
 
 TEXTS = st.just("a") | st.sampled_from(["", "\0", "\ud800", "x" * 65, "x" * 257, "\U0001f600" * 16_384])
 NUMBERS = st.just(1) | st.sampled_from([-1, 0, 1001, 2**53 + 1, 2**64, 10**400])

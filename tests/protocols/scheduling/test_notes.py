@@ -49,6 +49,7 @@ def test_local_note_has_a_timestamp() -> None:
     assert stage.replica.state.get_notes("t") == {"a": NoteValue("1", stage.instant().wall_ms)}
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32))
 def test_notes_converge_in_any_order(seed: int) -> None:
     pen = EventBuilder()
@@ -61,6 +62,7 @@ def test_notes_converge_in_any_order(seed: int) -> None:
     assert len(texts(shuffled.state)) == 4
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.integers(0, 3))
 def test_a_removal_leaves_the_last_valid_shared_note_in_any_order(seed: int, last: int) -> None:
     pen = EventBuilder()

@@ -24,6 +24,7 @@ def observe(pen: EventBuilder, events: list[Event] | None = None) -> Observer:
     return observer
 
 
+@pytest.mark.slow
 @hard
 @given(moves, st.integers(0, 2**32))
 def test_order_and_duplication_change_nothing(moves: list[Move], seed: int) -> None:
@@ -38,6 +39,7 @@ def test_order_and_duplication_change_nothing(moves: list[Move], seed: int) -> N
     assert shuffled.look() == in_order.look()
 
 
+@pytest.mark.slow
 @hard
 @given(moves)
 def test_event_reports_every_task_that_it_changes(moves: list[Move]) -> None:
@@ -57,6 +59,7 @@ def views(observer: Observer) -> dict[Touched, TaskView]:
     return {(run.id, task): run.get_view(task, state.authority) for run in state.runs for task in run.specs}
 
 
+@pytest.mark.slow
 @hard
 @given(moves)
 def test_state_matches_the_naive_model(moves: list[Move]) -> None:
@@ -108,6 +111,7 @@ def compare_with_the_model(pen: EventBuilder) -> None:
             assert (view.status, view.ready) == model.fate(run.id, task)
 
 
+@pytest.mark.slow
 @hard
 @given(moves, st.integers(0, 2**32))
 def test_small_header_cache_gives_the_same_state(moves: list[Move], seed: int) -> None:
@@ -132,6 +136,7 @@ def test_equal_frontiers_without_forks_are_equal_states(moves: list[Move], one: 
         assert first.clock.fingerprint != second.clock.fingerprint
 
 
+@pytest.mark.slow
 @hard
 @given(moves)
 def test_merkle_clock_round_trips_through_a_dict(moves: list[Move]) -> None:

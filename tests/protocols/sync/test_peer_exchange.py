@@ -89,6 +89,7 @@ def test_only_newer_records_are_reported() -> None:
     assert [item.seq for item in local.pop_new_records(MEMBERS)] == [7]
 
 
+@pytest.mark.slow
 def test_pending_records_of_unknown_members_are_bounded() -> None:
     local = exchange(1)
     local.receive_records(PeerRecords((record(2), record(3))))
@@ -220,6 +221,7 @@ def test_rejects_a_record_signed_by_another_peer() -> None:
     assert own_key != others_key
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=300, deadline=None)
 def test_rejects_corrupted_records(data: st.DataObject) -> None:

@@ -296,6 +296,7 @@ WORDS = st.sampled_from(KEYS + VALUES)
 LINES = st.tuples(st.integers(0, 6), st.sampled_from(["{}: {}", "{}:", "- {}: {}", "- {}", "{}"]), WORDS, WORDS)
 
 
+@pytest.mark.slow
 @given(st.one_of(st.text(), st.lists(LINES, max_size=25)))
 def test_garbage_raises_nothing(source: str | list[tuple[int, str, str, str]]) -> None:
     if not isinstance(source, str):

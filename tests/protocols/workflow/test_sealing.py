@@ -18,6 +18,7 @@ VALUES = {"": {"TOKEN": "hünter2\n"}, "prod": {"TOKEN": "x" * 5000}}
 SEALED = seal(VALUES, SUBMITTER.peer_id, RECIPIENTS, RANDOM)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(), st.dictionaries(st.text(), st.text())), st.binary(min_size=88, max_size=88))
 def test_every_recipient_can_decrypt(values: dict[str, dict[str, str]], random: bytes) -> None:
     sealed = seal(values, SUBMITTER.peer_id, RECIPIENTS, random)

@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def test_cycle_is_reported_from_its_first_job() -> None:
     assert find_cycles(needs, stuck) == (("a", "b", "c", "a"), ("s", "s"))
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.integers(0, 12), st.lists(st.integers(0, 12), unique=True), max_size=13))
 def test_every_job_follows_its_needs_or_depends_on_a_reported_cycle(graph: dict[int, list[int]]) -> None:
     needs = {str(job): tuple(str(one) for one in needed if one in graph) for job, needed in graph.items()}

@@ -64,6 +64,7 @@ def test_an_artifact_pattern_that_is_expensive_to_compile_is_rejected() -> None:
         select_names(["a"], "+(b" * 13 + ")" * 13)
 
 
+@pytest.mark.slow
 async def test_built_in_actions_search_the_path_in_a_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     searches, which = dict[str, bool](), shutil.which
 

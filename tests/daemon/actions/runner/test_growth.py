@@ -40,6 +40,7 @@ def test_environment_files_are_read_in_linear_time(work: WorkloadFactory) -> Non
     assert has_linear_line_count(work)
 
 
+@pytest.mark.slow
 def test_matchers_are_read_in_linear_time(tmp_path: Path) -> None:
     def work(count: int) -> Callable[[], object]:
         path = tmp_path / f"{count}.json"
@@ -57,6 +58,7 @@ def test_matchers_are_read_in_linear_time(tmp_path: Path) -> None:
     assert has_linear_cpu_time(work, 1_000)
 
 
+@pytest.mark.slow
 def test_steps_are_recorded_in_linear_time() -> None:
     def work(count: int) -> Callable[[], object]:
         records = StepRecords(lambda: 0)

@@ -116,6 +116,7 @@ def get_records(harness: RunnerHarness, result: TaskResult) -> JobSteps:
     return decode_steps_untrusted(harness.blobs.read_bytes(result.steps))[0]
 
 
+@pytest.mark.slow
 async def test_only_the_reports_that_the_job_wrote_count(tmp_path: Path):
     harness, outside = RunnerHarness(tmp_path), tmp_path / "outside"
     outside.mkdir()
@@ -143,6 +144,7 @@ async def test_a_test_without_a_name_gets_one():
     assert [(test.suite, test.name) for test in results.failures] == [("", "(unnamed test)"), ("", "cart")]
 
 
+@pytest.mark.slow
 async def test_reports_in_utf_16_are_read(tmp_path: Path):
     harness, encodings = RunnerHarness(tmp_path), ["UTF-16", "UTF-16BE", "UTF-16LE"]
     files = {name: '<?xml version="1.0" encoding="UTF-16"?>' + make_report(f"\u0101 {name}") for name in encodings}

@@ -40,6 +40,7 @@ async def test_plan_that_violates_the_policy_is_denied(tmp_path: Path, policy: P
     assert "started" not in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_denied_action_inside_a_local_action_fails_its_step(tmp_path: Path) -> None:
     harness = _make_harness(tmp_path, Policy(actions=("actions/*",)), [])
     result = await harness.run_with_files({"mine/action.yml": OUTER}, "- uses: ./mine")

@@ -48,6 +48,7 @@ def store_source(harness: RunnerHarness) -> Cid:
     return harness.blobs.put_file(harness.directory / "tree.tar")
 
 
+@pytest.mark.slow
 async def test_checkout(harness: RunnerHarness) -> None:
     steps = """
 - run: ls | wc -l
@@ -116,6 +117,7 @@ async def test_files_and_processes_are_cleaned_up(harness: RunnerHarness) -> Non
     assert harness.log.lines[-1] == "Killed 1 orphaned processes."
 
 
+@pytest.mark.slow
 async def test_each_attempt_gets_a_fresh_workspace(harness: RunnerHarness) -> None:
     for attempt in (1, 2):
         result = await harness.run(
@@ -124,6 +126,7 @@ async def test_each_attempt_gets_a_fresh_workspace(harness: RunnerHarness) -> No
         assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_keep_failed_preserves_the_workspace(tmp_path: Path) -> None:
     harness = RunnerHarness(
         tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, keep_failed=True)
@@ -135,6 +138,7 @@ async def test_keep_failed_preserves_the_workspace(tmp_path: Path) -> None:
     assert list(harness.work_dir.iterdir()) == []
 
 
+@pytest.mark.slow
 async def test_cancelling_kills_and_removes_everything_promptly(harness: RunnerHarness) -> None:
     pid = harness.directory / "pid"
     escape = f"(setsid sh -c 'echo $$ >{pid}; echo ready-$((1+1)); exec sleep 1000' &)"
@@ -178,6 +182,7 @@ async def test_jobs_run_concurrently(harness: RunnerHarness) -> None:
             nursery.start_soon(run_job, "b", "a")
 
 
+@pytest.mark.slow
 async def test_large_output_uses_constant_memory(harness: RunnerHarness, tmp_path: Path) -> None:
     """The step writes 50 MB, most of which exceeds the log limit."""
     logs = FileLogs(tmp_path / "logs", 5_000_000, get_wall_ms)
@@ -210,6 +215,7 @@ DAEMON = textwrap.dedent(
 )
 
 
+@pytest.mark.slow
 async def test_next_daemon_cleans_up_after_a_killed_daemon(tmp_path: Path) -> None:
     support = str(Path(__file__).parents[3])
     daemon = await trio.lowlevel.open_process(
@@ -226,6 +232,7 @@ async def test_next_daemon_cleans_up_after_a_killed_daemon(tmp_path: Path) -> No
     assert not any(is_alive(pid) for pid in pids)
 
 
+@pytest.mark.slow
 async def test_step_that_ignores_signals_is_killed_after_the_grace_period(tmp_path: Path) -> None:
     grace = Grace(interrupt_s=0.1, terminate_s=0.1, drain_s=0.1)
     harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=grace))

@@ -61,6 +61,7 @@ async def check_runner(harness: RunnerHarness, step: dict, tests: dict, others: 
     assert first.keys() & second.keys() == {new}
 
 
+@pytest.mark.slow
 async def test_pytest(tmp_path: Path) -> None:
     paths = [f"sub/{stem}_test.py" for stem in STEMS]
     others = {"sub/pytest.ini": "[pytest]\naddopts = --import-mode=importlib", "i_test.py": ""}
@@ -87,6 +88,7 @@ async def test_javascript(tmp_path: Path, packages: str) -> None:
     assert (await run_shard(harness, workspaces, 1, files, dict.fromkeys(tests, 1))).passed == 2
 
 
+@pytest.mark.slow
 async def test_a_shard_whose_files_are_gone_skips_nothing(tmp_path: Path) -> None:
     workflow, harness = make_workflow({"run": PYTEST, "env": PYTEST_ENV}), RunnerHarness(tmp_path)
     durations = {"sub/test_gone.py": 900, "sub/test_a.py": 1}
@@ -94,6 +96,7 @@ async def test_a_shard_whose_files_are_gone_skips_nothing(tmp_path: Path) -> Non
     assert "none of this shard's own files exists" in harness.log.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "own",
     [
@@ -138,6 +141,7 @@ async def test_only_the_step_that_asks_provides_durations(tmp_path: Path) -> Non
     assert (tests.passed, tests.durations) == (2, {"sub/a.py": 2000})
 
 
+@pytest.mark.system
 async def test_a_job_container_sees_the_file_and_its_own_paths(tmp_path: Path) -> None:
     require_container_engine()
     script = """

@@ -70,6 +70,7 @@ RAISE_LIMIT = """
 """
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("level", "first_step"), [("host", ""), ("bwrap", ""), ("bwrap", RAISE_LIMIT)], ids=["host", "bwrap", "raised"]
 )

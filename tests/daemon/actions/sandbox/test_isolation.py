@@ -68,6 +68,7 @@ def filter_existing(paths: list[str]) -> list[str]:
     return [path for path in paths if os.path.lexists(path)]
 
 
+@pytest.mark.slow
 @sandbox_levels
 async def test_daemon_key_and_other_workspaces_are_unreadable(tmp_path: Path, level: Level) -> None:
     harness = make_harness(tmp_path, level)
@@ -83,6 +84,7 @@ async def test_daemon_key_and_other_workspaces_are_unreadable(tmp_path: Path, le
     assert any(line.startswith("Authority: ") and line.endswith("; requested by ada") for line in harness.log.lines)
 
 
+@pytest.mark.slow
 @sandbox_levels
 async def test_keys_of_other_local_coteries_are_unreadable(
     tmp_path: Path, public_dir: Path, monkeypatch: pytest.MonkeyPatch, level: Level
@@ -107,6 +109,7 @@ async def test_keys_of_other_local_coteries_are_unreadable(
             assert SECRET not in log
 
 
+@pytest.mark.slow
 async def test_nested_user_namespace_exposes_nothing_more(tmp_path: Path) -> None:
     inside = f"echo root is $(id -u); umount {tmp_path}; umount -l {tmp_path}; cat {tmp_path}/identity.key"
     log = await run_script(make_harness(tmp_path, "bwrap"), f"unshare -Urm sh -c '{inside}' || true")
@@ -165,6 +168,7 @@ def running_sleep() -> Generator[int]:
         process.kill()
 
 
+@pytest.mark.slow
 async def test_tmp_and_pid_namespace_are_private(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "bwrap")
     left = f"/tmp/{uuid4()}"
@@ -180,6 +184,7 @@ async def test_tmp_and_pid_namespace_are_private(tmp_path: Path) -> None:
     assert int(next(line for line in log.splitlines() if line.isdigit())) < 6
 
 
+@pytest.mark.slow
 async def test_private_tmp_can_hold_shells_and_working_directories(tmp_path: Path) -> None:
     steps = """
 - run: |
@@ -193,6 +198,7 @@ async def test_private_tmp_can_hold_shells_and_working_directories(tmp_path: Pat
     assert {"by /tmp/own/bin/mine", "/tmp/own", "by /tmp/own/bin/python"} <= set(harness.log.lines)
 
 
+@pytest.mark.slow
 async def test_steps_cannot_kill_or_stop_the_supervisor(tmp_path: Path) -> None:
     log = await run_script(make_harness(tmp_path, "bwrap"), "kill -9 1; kill -9 $PPID; kill -STOP 1; echo still here")
     assert "still here" in log
@@ -269,6 +275,7 @@ async def test_host_abstract_sockets_are_unreachable(tmp_path: Path, level: Leve
     assert "Operation not permitted" in log
 
 
+@pytest.mark.slow
 @sandbox_levels
 async def test_abstract_sockets_work_within_a_job(tmp_path: Path, level: Level) -> None:
     """One step connects to a server that an earlier step left running."""
@@ -293,6 +300,7 @@ async def test_abstract_sockets_work_within_a_job(tmp_path: Path, level: Level) 
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_hidden_tmp_does_not_affect_the_private_tmp(tmp_path: Path) -> None:
     isolation = IsolationSettings("bwrap", hidden=(Path("/tmp"), tmp_path))
     harness = RunnerHarness(
@@ -301,6 +309,7 @@ async def test_hidden_tmp_does_not_affect_the_private_tmp(tmp_path: Path) -> Non
     await run_script(harness, "touch /tmp/x")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["label", "setting"])
 async def test_offline_job_has_only_loopback(tmp_path: Path, by: str) -> None:
     harness = make_harness(tmp_path, "bwrap", network=by == "label")
@@ -394,6 +403,7 @@ async def test_explicit_host_level_logs_no_warning(tmp_path: Path) -> None:
     assert not any("Fix: " in line for line in harness.log.lines)
 
 
+@pytest.mark.slow
 async def test_walled_selects_the_strongest_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     await run_script(best := make_harness(tmp_path, "walled"), "true")
     assert "Isolation: bwrap" in best.log.lines

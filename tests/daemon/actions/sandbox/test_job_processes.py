@@ -186,6 +186,7 @@ async def test_kill_switch_ends_a_grace_period_that_has_begun(tmp_path: Path) ->
     assert "terminated" not in log.lines
 
 
+@pytest.mark.slow
 async def test_cancellation_kills_a_step_that_ignores_signals(tmp_path: Path) -> None:
     log = MemoryLog()
     script = (
@@ -236,6 +237,7 @@ def start_daemon(directory: Path, tracking: str, script: str) -> "subprocess.Pop
     return subprocess.Popen([sys.executable, "-c", DAEMON, str(directory), tracking, script])
 
 
+@pytest.mark.slow
 async def test_no_process_survives_a_killed_daemon(tmp_path: Path) -> None:
     script = (
         "trap '' TERM INT HUP; (env -i setsid sh -c 'echo $$ >escaped; exec sleep 1000' &); echo $$ >step;"
@@ -250,6 +252,7 @@ async def test_no_process_survives_a_killed_daemon(tmp_path: Path) -> None:
         await wait_for_exit(pid)
 
 
+@pytest.mark.slow
 async def test_next_daemon_kills_orphans_of_a_killed_daemon_and_supervisor(tmp_path: Path) -> None:
     daemon = start_daemon(tmp_path, "t14", "(setsid sh -c 'echo $$ >pid; exec sleep 1000' &) ; sleep 1000")
     pid = await wait_for_number(tmp_path / "pid")

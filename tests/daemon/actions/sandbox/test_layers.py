@@ -11,6 +11,8 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_e
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def toolchain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -50,6 +50,7 @@ async def run_until_failure(harness: RunnerHarness, script: str) -> str:
     return result.reason
 
 
+@pytest.mark.slow
 @host_and_bwrap
 async def test_process_limit_stops_a_fork_bomb(tmp_path: Path, level: str) -> None:
     reason = await run_until_failure(make_harness(tmp_path, level), "for i in $(seq 100); do sleep 60 & done; wait")
@@ -87,6 +88,7 @@ def test_expensive_peak_samples_are_rare_and_do_not_delay_the_memory_limit(monke
     assert enforcer.take_peak_memory() >= MIB
 
 
+@pytest.mark.slow
 @host_and_bwrap
 async def test_memory_limit_is_enforced(tmp_path: Path, level: str) -> None:
     hog = f"{PYTHON} -c 'x = bytearray(300_000_000); import time; time.sleep(60)'"
@@ -126,6 +128,7 @@ def no_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(ControlGroup()))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_groups")
 @pytest.mark.parametrize("level", ["host", "landlock", "bwrap"])
 @pytest.mark.parametrize("kind", SHARED)
@@ -150,6 +153,7 @@ hog()""",
 }
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("no_groups")
 @pytest.mark.parametrize("kind", CONCEALMENTS)
 async def test_a_concealed_process_counts_toward_the_memory_limit(tmp_path: Path, kind: str) -> None:
@@ -161,6 +165,7 @@ async def test_a_concealed_process_counts_toward_the_memory_limit(tmp_path: Path
     assert "The job exceeded its memory limit of 150 MiB (job_memory)." in reason
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_groups")
 @pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
 @pytest.mark.parametrize("hog", [PERSISTENT_FILE, PERSISTENT_SEGMENT])
@@ -171,6 +176,7 @@ async def test_unattached_shared_memory_counts(tmp_path: Path, level: str, hog: 
     assert "The job exceeded its memory limit of 150 MiB (job_memory)." in reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
 async def test_shm_size_leaves_memory_for_processes(tmp_path: Path, level: str) -> None:
     """Otherwise a kernel that counts these files towards the limit would kill the supervisor."""
@@ -180,6 +186,7 @@ async def test_shm_size_leaves_memory_for_processes(tmp_path: Path, level: str) 
     assert harness.log.lines[-1] == str(86 * MIB)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_groups")
 @pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
 async def test_private_shared_memory_is_removed_after_the_job(tmp_path: Path, level: str) -> None:
@@ -193,6 +200,7 @@ async def test_private_shared_memory_is_removed_after_the_job(tmp_path: Path, le
 HOST_SHM_LEVELS = ["host"] if os.geteuid() == 0 else ["host", "landlock"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", HOST_SHM_LEVELS)
 async def test_host_shared_memory_of_a_job_is_removed_after_it(tmp_path: Path, level: str) -> None:
     name = f"coterie-test-{os.getpid()}"
@@ -252,6 +260,7 @@ def test_a_shm_file_can_disappear_while_it_is_measured(monkeypatch: pytest.Monke
         file.unlink(missing_ok=True)
 
 
+@pytest.mark.slow
 async def test_host_shared_memory_is_never_removed(tmp_path: Path) -> None:
     """The private /dev/shm of a job simulates that of the host."""
     script = f"""{PYTHON} - <<'END'
@@ -286,6 +295,7 @@ def test_shared_memory_that_is_mapped_and_open_counts_once() -> None:
     os.close(file)
 
 
+@pytest.mark.slow
 async def test_memory_shared_by_forks_counts_once(tmp_path: Path) -> None:
     script = "import os, time; x = bytearray(60_000_000); [os.fork() for _ in range(2)]; time.sleep(1.5)"
     result = await make_harness(tmp_path, "host").run_steps(f"- run: {PYTHON} -c '{script}'")
@@ -299,6 +309,7 @@ async def test_file_size_limit_is_enforced(tmp_path: Path, level: str) -> None:
     assert "job_disk" in reason
 
 
+@pytest.mark.slow
 @host_and_bwrap
 @pytest.mark.parametrize("where", ["$PWD", "$TMPDIR", "$HOME"])
 async def test_disk_limit_covers_many_files(tmp_path: Path, level: str, where: str) -> None:
@@ -308,6 +319,7 @@ async def test_disk_limit_covers_many_files(tmp_path: Path, level: str, where: s
     )
 
 
+@pytest.mark.slow
 @host_and_bwrap
 async def test_unlinked_files_count(tmp_path: Path, level: str) -> None:
     hog = "import tempfile, time; files = [tempfile.TemporaryFile(buffering=0) for _ in range(20)]; "
@@ -316,11 +328,13 @@ async def test_unlinked_files_count(tmp_path: Path, level: str) -> None:
     assert "exceeded its disk limit of 20 MiB (job_disk)" in reason
 
 
+@pytest.mark.slow
 async def test_a_private_tmp_counts(tmp_path: Path) -> None:
     script = "i=0; while :; do i=$((i+1)); head -c 3000000 /dev/zero >/tmp/$i; done"
     assert "(job_disk)" in await run_until_failure(make_harness(tmp_path, "bwrap"), script)
 
 
+@pytest.mark.slow
 async def test_thousands_of_empty_files_count_and_are_removed(tmp_path: Path) -> None:
     script = f"{PYTHON} -c 'for n in range(5_000): open(str(n), \"w\").close()'; sleep 60"
     assert "(job_disk)" in await run_until_failure(make_harness(tmp_path, "host", ResourceLimits(disk=2 * MIB)), script)
@@ -333,6 +347,7 @@ async def test_open_files_and_core_dumps(tmp_path: Path) -> None:
     assert harness.log.lines[-2:] == ["100", "0"]
 
 
+@pytest.mark.slow
 @host_and_bwrap
 async def test_timeout_kills_a_stopped_step(tmp_path: Path, level: str) -> None:
     harness = make_harness(tmp_path, level)
@@ -342,6 +357,7 @@ async def test_timeout_kills_a_stopped_step(tmp_path: Path, level: str) -> None:
     assert time.monotonic() - started_at < 60
 
 
+@pytest.mark.slow
 async def test_timeout_kills_a_step_that_stopped_its_supervisor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -354,6 +370,7 @@ async def test_timeout_kills_a_step_that_stopped_its_supervisor(
     assert not is_alive(await wait_for_number(tmp_path / "pid"))
 
 
+@pytest.mark.slow
 @host_and_bwrap
 async def test_step_that_closes_its_output_is_still_awaited(tmp_path: Path, level: str) -> None:
     harness = make_harness(tmp_path, level)

@@ -188,6 +188,7 @@ def test_large_output_is_complete(backend: str, tmp_path: Path) -> None:
     run_on_backend(backend, main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "escape",
     [
@@ -211,6 +212,7 @@ def test_nothing_survives_the_command(tmp_path: Path, escape: str) -> None:
     run_on_backend("trio", main)
 
 
+@pytest.mark.slow
 def test_daemonized_process_is_killed_with_its_own_command(tmp_path: Path) -> None:
     escape = "(setsid sh -c 'echo $$ >pid; exec sleep 1000' >/dev/null 2>&1 &); echo up; read line <go"
     os.mkfifo(tmp_path / "go")
@@ -274,6 +276,7 @@ def find_tracked_pids(prefix: str) -> list[int]:
     return pids
 
 
+@pytest.mark.slow
 def test_background_output_is_awaited_briefly(tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
@@ -414,6 +417,7 @@ def start_engine(directory: Path, backend: str, *scripts: str) -> "subprocess.Po
     return subprocess.Popen([sys.executable, "-c", ENGINE, str(directory), backend, *scripts])
 
 
+@pytest.mark.slow
 @backends
 def test_no_process_survives_a_killed_engine(backend: str, tmp_path: Path) -> None:
     script = (
@@ -429,6 +433,7 @@ def test_no_process_survives_a_killed_engine(backend: str, tmp_path: Path) -> No
         wait_for_exit(pid)
 
 
+@pytest.mark.slow
 @backends
 def test_next_engine_kills_orphans_of_a_killed_engine_and_supervisor(backend: str, tmp_path: Path) -> None:
     engine = start_engine(tmp_path, backend, "(setsid sh -c 'echo $$ >pid; exec sleep 1000' &) ; sleep 1000")
@@ -535,6 +540,7 @@ def test_slow_supervisor_applies_backpressure(backend: str, tmp_path: Path) -> N
     run_on_backend(backend, main)
 
 
+@pytest.mark.slow
 def test_hung_supervisor_is_killed_with_its_processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.actions.sandbox.processes.tracking.SUPERVISORS_S_MAX", 0.1)
     engine = start_engine(tmp_path, "trio", "echo $$ >pid; exec sleep 1000")

@@ -39,6 +39,7 @@ def make_harness(directory: Path, search_path: str, level: str = "bwrap") -> Run
     return RunnerHarness(directory, RunnerSettings(env=env, grace=SHORT_GRACE, isolation=IsolationSettings(level)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["bwrap", "landlock", "host"])
 async def test_version_manager_works_with_a_different_home(tmp_path: Path, home: Path, level: str) -> None:
     write_program(home / ".rustup/toolchains/stable/bin/cargo", 'echo "built by $(readlink -f "$0")"')
@@ -49,6 +50,7 @@ async def test_version_manager_works_with_a_different_home(tmp_path: Path, home:
     assert f"built by {home}/.rustup/toolchains/stable/bin/cargo" in harness.log.lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["bwrap", "bwrap without overlays", "landlock"])
 async def test_toolchain_changes_are_private_to_the_job(
     tmp_path: Path, home: Path, level: str, monkeypatch: pytest.MonkeyPatch
@@ -78,6 +80,7 @@ def test_toolchain_is_writable_if_a_system_directory_contains_the_home(
     assert str(home / ".nvm") in build_confinement(IsolationSettings(), home / "work", "").overlay_dirs
 
 
+@pytest.mark.slow
 async def test_symlinked_path_entry_in_home_is_visible(tmp_path: Path, home: Path) -> None:
     """Nix and SDKMAN use this layout."""
     write_program(home / "generation-7/bin/tool", "echo linked")
@@ -87,6 +90,7 @@ async def test_symlinked_path_entry_in_home_is_visible(tmp_path: Path, home: Pat
     assert "linked" in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_nested_toolchain_gets_its_own_variable(tmp_path: Path, home: Path) -> None:
     write_program(home / ".sdkman/candidates/java/17/bin/java", "echo java 17")
     (home / ".sdkman/candidates/java/current").symlink_to("17")
@@ -96,6 +100,7 @@ async def test_nested_toolchain_gets_its_own_variable(tmp_path: Path, home: Path
     assert "java 17" in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_tool_can_read_its_installation_directory(tmp_path: Path, home: Path) -> None:
     tool = write_program(home / "miniforge3/bin/tool", 'cat "$(dirname "$0")/../lib/data"')
     (home / "miniforge3/lib").mkdir()
@@ -142,6 +147,7 @@ def test_installation_root_covers_environments_but_not_projects(tmp_path: Path) 
     assert find_installation_root(f"{tmp_path}/app/node_modules/.bin") == f"{tmp_path}/app/node_modules"
 
 
+@pytest.mark.slow
 async def test_steps_do_not_use_the_coterie_virtual_environment(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, f"{sys.prefix}/bin")
     script = "if python3 -c 'import coterie'; then exit 1; fi; command -v python3"
@@ -198,6 +204,7 @@ PLAIN_FILES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["bwrap", "bwrap without overlays", "landlock"])
 async def test_token_files_in_toolchains_are_hidden(
     tmp_path: Path, home: Path, level: str, monkeypatch: pytest.MonkeyPatch
@@ -236,6 +243,7 @@ PLAIN_CONDA_FILES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["bwrap", "bwrap without overlays", "landlock"])
 async def test_condas_records_stay_usable_without_their_logins(
     tmp_path: Path, home: Path, level: str, monkeypatch: pytest.MonkeyPatch
@@ -260,6 +268,7 @@ async def test_condas_records_stay_usable_without_their_logins(
     assert all(path.read_text() == f"{text}\n" for path, text in files.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["bwrap", "landlock"])
 async def test_any_number_of_files_can_be_hidden(tmp_path: Path, home: Path, level: str) -> None:
     """The list of their paths exceeds the size of a message to the fork server."""
@@ -272,6 +281,7 @@ async def test_any_number_of_files_can_be_hidden(tmp_path: Path, home: Path, lev
     assert "s3cr3t" not in harness.log.text
 
 
+@pytest.mark.slow
 async def test_the_pip_that_pipx_shares_is_visible(tmp_path: Path, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Built-in actions install tools with it, and job containers mount it."""
     write_program(module := home / ".local/pipx/shared/site-packages/pip/__init__.py", "")

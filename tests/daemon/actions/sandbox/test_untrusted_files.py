@@ -37,6 +37,7 @@ def test_removes_an_unwritable_directory(tree: Path, mode: int) -> None:
     assert not tree.exists()
 
 
+@pytest.mark.slow
 def test_removes_a_deeply_nested_tree(tree: Path) -> None:
     script = "import os\nfor _ in range(3000): os.mkdir('d'); os.chdir('d')"
     subprocess.run([sys.executable, "-c", script], cwd=tree, check=True)
@@ -80,6 +81,7 @@ def test_mounted_content_is_preserved(tree: Path, tmp_path: Path) -> None:
     assert (source / "file").exists()
 
 
+@pytest.mark.slow
 async def test_large_workspace_is_removed_in_the_background(tmp_path: Path) -> None:
     settings = RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, isolation=IsolationSettings("host"))
     harness = RunnerHarness(tmp_path, settings)

@@ -127,6 +127,7 @@ def test_worktrees_and_clones_without_an_origin_take_the_name_of_their_repositor
     assert choose_recorded_name([str(tmp_path / "linked")], {**recorded, "own": [str(tmp_path / "linked")]}) == "own"
 
 
+@pytest.mark.slow
 def test_clones_of_clones_and_worktrees_take_the_name_of_their_repository(tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "solo")
     work.commit({"a": "a"})

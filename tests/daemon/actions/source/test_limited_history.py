@@ -42,6 +42,7 @@ def list_packed(job: WorkTree) -> str:
     return "".join(sorted(job.git("show", "--no-patch", "--format=%s", *commits).split()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("depth", "tags", "commits"), [(2, False, "67"), (1, True, "27"), (2, True, "1267")])
 def test_only_the_commits_that_a_checkout_fetches_are_packed(
     work: WorkTree, depth: int, tags: bool, commits: str
@@ -51,6 +52,7 @@ def test_only_the_commits_that_a_checkout_fetches_are_packed(
     assert job.git("tag").split() == (["blob", "old"] if tags else [])
 
 
+@pytest.mark.slow
 def test_unpushed_commits_and_submodules_have_their_history(work: WorkTree, tmp_path: Path) -> None:
     library = WorkTree.create(tmp_path / "library")
     for name in "xyz":

@@ -35,6 +35,7 @@ def variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]
     return variables
 
 
+@pytest.mark.slow
 def test_a_job_says_why_it_lacks_its_image(tmp_path: Path, variables: dict[str, str]) -> None:
     (tmp_path / "state").mkdir()
     JobImageStore(tmp_path / "state/job-images").publish(ImageIndex({"ubuntu-latest": "id"}, {"id": "it"}))

@@ -6,6 +6,8 @@ import pytest
 
 from support.cli_runner import CliResult, run_command
 
+pytestmark = pytest.mark.slow
+
 CI = """
 on: push
 jobs:

@@ -80,6 +80,7 @@ def harness(tmp_path: Path) -> RetentionHarness:
     return RetentionHarness(tmp_path)
 
 
+@pytest.mark.slow
 async def test_a_finished_log_is_stored_once_and_compressed(
     harness: RetentionHarness, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
@@ -169,6 +170,7 @@ async def test_the_largest_blob_is_evicted_when_over_quota(
         assert len(harness.list_blobs()) > 3
 
 
+@pytest.mark.slow
 async def test_legacy_data_is_retained_until_the_owner_frees_it(
     harness: RetentionHarness, autojump_clock: MockClock
 ) -> None:

@@ -1,5 +1,6 @@
 """Tests for selecting which unreferenced blobs to evict."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,6 +39,7 @@ def sum_bytes(blobs: list[StoredBlob]) -> int:
     return sum(blob.bytes for blob in blobs)
 
 
+@pytest.mark.slow
 @given(BLOBS, DAYS, QUOTAS)
 def test_limits_hold_except_for_blobs_in_the_grace_period(
     stored: list[StoredBlob], days: float | None, quota: int | None

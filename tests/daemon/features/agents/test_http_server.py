@@ -66,6 +66,7 @@ async def fetch_run_text(server: RunningServer, protocol: str) -> str:
     return str(response.content[0].text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["legacy", "2026-07-28"])
 def test_serves_a_client_with_the_token(server: RunningServer, protocol: str):
     """Uses asyncio because the MCP client leaks async generators, which makes trio emit warnings."""
@@ -103,6 +104,7 @@ def test_reports_a_port_in_use_and_a_weak_token(
     assert run_command(capsys, "mcp", "--token-file", str(tmp_path / "weak")).code == 2
 
 
+@pytest.mark.slow
 def test_start_serves_the_p2p_tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     async def list_tools(url: str) -> set[str]:
         headers = {"Authorization": f"Bearer {TOKEN}"}

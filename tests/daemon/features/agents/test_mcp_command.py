@@ -23,6 +23,7 @@ def test_names_the_extra_when_the_library_is_missing(
     assert "-m pip install mcp" in result.err
 
 
+@pytest.mark.slow
 def test_other_commands_do_not_load_the_library():
     code = (
         "import sys, coterie.cli.main as main, click\n"
@@ -33,6 +34,7 @@ def test_other_commands_do_not_load_the_library():
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
 
 
+@pytest.mark.slow
 def test_writes_only_protocol_messages():
     """The server exits silently when the client closes its standard input."""
     process = subprocess.run(

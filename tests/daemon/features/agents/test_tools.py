@@ -147,6 +147,7 @@ async def test_log_can_be_tailed_paged_and_searched(daemon: FakeDaemon):
     assert "no lines containing" in await call_tool("get_logs", run=RUN, search="four")
 
 
+@pytest.mark.slow
 async def test_long_log_is_truncated(daemon: FakeDaemon):
     lines = 40_000
     daemon.job_logs["build"] = b"".join(b"%06d %s\n" % (number, b"x" * 600) for number in range(1, lines + 1))
@@ -197,6 +198,7 @@ async def test_reruns_and_cancels_a_run(daemon: FakeDaemon):
     assert daemon.cancelled == [(RUN, "too slow")]
 
 
+@pytest.mark.slow
 async def test_reads_text_files_from_artifacts(daemon: FakeDaemon):
     assert "has no artifacts" in await call_tool("get_artifact", run=RUN)
     buffer = BytesIO()
@@ -254,6 +256,7 @@ def local_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.Ca
     assert run_command(capsys, "run", str(tmp_path / "ci.yml"), "-q").code == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("local_run")
 async def test_shows_a_local_run_without_a_daemon():
     response = await call_tool("wait_for_run", run="last")

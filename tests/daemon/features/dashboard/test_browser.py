@@ -20,6 +20,8 @@ from support.fake_daemon import PEER, RUN, T0, FakeDaemon, make_job_view, make_r
 from support.fake_overview import FakeOverview
 from support.fake_triggers import PATTERN, FakeTriggers
 
+pytestmark = pytest.mark.system
+
 Address = Callable[[], str]
 
 

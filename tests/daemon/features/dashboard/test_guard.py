@@ -171,6 +171,7 @@ def test_assets_are_immutable_and_html_is_revalidated(browser: DashboardClient) 
         assert browser.request(path).status == 404, path
 
 
+@pytest.mark.slow
 def test_unauthenticated_connections_do_not_evict_sessions(
     browser: DashboardClient, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -158,6 +158,7 @@ async def test_a_short_name_finds_a_repository_only_if_it_is_readable_and_unique
         assert (await web.overview.summarize_repositories(views, "acme/shop")).total == 0
 
 
+@pytest.mark.system
 async def test_the_filter_works_by_keyboard_and_is_kept_in_the_url(team: Team, chromium: Browser) -> None:
     script = """
         await rows.getByText("production").waitFor();
@@ -180,6 +181,7 @@ async def test_the_filter_works_by_keyboard_and_is_kept_in_the_url(team: Team, c
         assert await visit(script) == [2, [], 0, "?filter=SHO", 390, "acme/shop", [], 1]
 
 
+@pytest.mark.system
 async def test_a_reader_sees_neither_the_row_nor_the_reasons_of_another_repository(
     team: Team, chromium: Browser
 ) -> None:
@@ -207,6 +209,7 @@ async def test_a_reader_sees_neither_the_row_nor_the_reasons_of_another_reposito
     assert (text.count("no path of acme/shop matches"), "hidden" in text, buttons, items) == (2, False, 0, 0)
 
 
+@pytest.mark.system
 async def test_a_person_approves_from_the_home_page(team: Team, chromium: Browser) -> None:
     script = """
         await page.locator(".approval", { hasText: "Release 2" }).getByText("adds 2 commits").waitFor();
@@ -241,6 +244,7 @@ async def test_the_forge_is_asked_about_few_approvals_and_never_about_those_of_o
     assert [call.args[1] for call in web.people.list_decidable.call_args_list] == runs[:0:-1]
 
 
+@pytest.mark.system
 async def test_a_new_approval_never_takes_the_click_for_another(team: Team, chromium: Browser) -> None:
     script = """
         const { approvals: [first] } = await page.evaluate(async () => (await fetch("/v1/home/approvals")).json());
@@ -268,6 +272,7 @@ async def test_a_new_approval_never_takes_the_click_for_another(team: Team, chro
         assert await visit(script) == [["Release 2", "Unreviewed"], "none"]
 
 
+@pytest.mark.system
 async def test_a_pull_request_does_not_show_the_result_of_an_older_commit(team: Team, chromium: Browser) -> None:
     script = """
         await rows.getByRole("link", { name: "acme/shop" }).click();

@@ -8,6 +8,8 @@ from support.browser import get_browser
 from support.dashboard_harness import serve_dashboard
 from support.fake_daemon import FakeDaemon
 
+pytestmark = pytest.mark.system
+
 SCRIPTS: list[tuple[str, str, object]] = []
 """The scripts of all tests: a module, a function body in which `it` is that module, and an argument."""
 

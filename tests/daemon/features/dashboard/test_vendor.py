@@ -20,6 +20,7 @@ def test_every_module_is_listed_with_its_license() -> None:
     assert all(entry in json.dumps(PACKAGES) for entry in licenses)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("listed", PACKAGES, ids=lambda listed: listed["file"])
 def test_module_matches_its_npm_release(listed: dict[str, Any]) -> None:
     data = (VENDOR / listed["file"]).read_bytes()

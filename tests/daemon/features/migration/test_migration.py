@@ -42,6 +42,8 @@ from support.oidc_harness import build_notes
 from support.repository_harness import WORKFLOWS_DIR, RepositoryHarness
 from support.service_harness import ServiceHarness
 
+pytestmark = pytest.mark.slow
+
 STEPS = "runs-on: nowhere, steps: [{run: make}]"
 WORKFLOWS = {
     "ci.yml": f"""

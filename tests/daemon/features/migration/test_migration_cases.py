@@ -31,6 +31,8 @@ from support.fake_forge.rules import ACTIONS_APP_ID
 from support.git_repository import WorkTree
 from support.repository_harness import WORKFLOWS_DIR
 
+pytestmark = pytest.mark.slow
+
 
 def get_modes(view) -> dict[str, str]:
     return {item.file: item.mode for item in view.workflows if item.mode != "off"}

@@ -24,6 +24,7 @@ def forgejo(tmp_path: Path) -> Generator[FakeForge]:
         yield forge
 
 
+@pytest.mark.slow
 async def test_the_user_switches_the_workflows_and_only_the_moved_push_deploys(world: World) -> None:  # noqa: F811
     async def push() -> None:
         world.pushed.append(world.github.state.push("acme/app", {"a": str(len(world.pushed))}).commit)

@@ -23,6 +23,8 @@ from daemon.features.migration.test_migration import github as github
 from daemon.features.migration.test_migration import world as world
 from support.fake_forge.rules import ACTIONS_APP_ID
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).parents[4] / "docs/guides/other-platforms.md"
 
 

@@ -19,6 +19,8 @@ from daemon.features.people.test_people import world as world
 from daemon.forge.sync.test_added_on_github import CI, open_pull_request, wait_until
 from support.repository_harness import WORKFLOWS_DIR
 
+pytestmark = pytest.mark.slow
+
 WORKFLOW = """
 on: pull_request
 jobs:

@@ -105,6 +105,7 @@ def make_failure_notification(title: str):
     return build_change_notification("2" * 32, "home", "desk", [change], 0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scheme", "key", "title"),
     [
@@ -166,6 +167,7 @@ def test_a_link_with_an_ipv6_address_is_not_escaped(scheme, url, monkeypatch):
     assert url in request.call_args.kwargs["data"]
 
 
+@pytest.mark.slow
 async def test_an_apprise_error_omits_the_url():
     async with serve_replies(Reply(403)) as web:
         with pytest.raises(DeliveryError) as caught:

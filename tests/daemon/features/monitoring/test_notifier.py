@@ -105,6 +105,7 @@ async def test_a_malformed_note_is_ignored(tmp_path, autojump_clock):
     assert target.titles == ["ci.yml failed on main"]
 
 
+@pytest.mark.slow
 async def test_a_successor_resends_an_unrecorded_message_with_the_same_id(tmp_path, autojump_clock):
     async def lost(topic, entries):
         if SINCE_KEY not in entries:
@@ -134,6 +135,7 @@ async def test_changes_are_batched_and_omitted_ones_are_counted(tmp_path, autoju
     assert "2 earlier changes are omitted (at most 10 per message)" in message.message
 
 
+@pytest.mark.slow
 async def test_a_message_delayed_by_the_hourly_limit_says_so(tmp_path, autojump_clock):
     history = EventBuilder()
     write_run(history, "ci.yml")

@@ -88,6 +88,7 @@ def test_a_long_queued_run_still_reports_its_start():
     assert detect_events(history, now_ms=hour_ms) == [("start", "nightly", key(1).peer_id)]
 
 
+@pytest.mark.slow
 async def test_one_member_is_elected_per_address():
     history, one, two = EventBuilder(), key(1).peer_id, key(2).peer_id
     history.join(2)

@@ -121,6 +121,7 @@ def test_parses_coterie_and_schedule_pings(tmp_path: Path, monkeypatch: pytest.M
     }
 
 
+@pytest.mark.slow
 def test_config_command_redacts_urls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "coterie").mkdir()
     (tmp_path / "coterie/coterie.yaml").write_text(

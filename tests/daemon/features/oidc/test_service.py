@@ -37,6 +37,7 @@ def sign(service: OidcService) -> str:
     return service.keys.sign({"sub": "x"}, read_keys(replica, replica.me)["active"].modulus)
 
 
+@pytest.mark.slow
 async def test_a_rotation_breaks_neither_old_tokens_nor_old_exports(tmp_path):
     async with open_service(tmp_path) as (node, service):
         before = await service.enable(f"{ISSUER}/")
@@ -62,6 +63,7 @@ async def test_a_rotation_breaks_neither_old_tokens_nor_old_exports(tmp_path):
         assert (await service.enable("")).problem == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_lost", [False, True], ids=["rotated", "lost"])
 async def test_each_replaced_key_is_exported_until_its_own_tokens_expire(tmp_path, is_lost):
     async with open_service(tmp_path) as (node, service):
@@ -109,6 +111,7 @@ async def test_an_invalid_issuer_is_rejected(tmp_path, issuer):
             await service.enable(issuer)
 
 
+@pytest.mark.slow
 async def test_only_current_admins_are_signers(tmp_path):
     history = EventBuilder()
     history.join(2, "submit", "work")
@@ -133,6 +136,7 @@ async def test_a_removed_admin_leaves_no_key_under_the_name_of_another(tmp_path)
         assert service.describe().keys == ()
 
 
+@pytest.mark.slow
 async def test_what_a_cloud_would_reject_is_reported(tmp_path):
     async with open_service(tmp_path) as (_, service):
         assert (await service.enable(ISSUER)).warnings == ()

@@ -50,6 +50,7 @@ async def authorize(browser: httpx.AsyncClient) -> str:
     return (await browser.get((await browser.get("/sign-in")).headers["location"])).headers["location"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_github_app", [False, True])
 async def test_people_sign_in_with_github(world: World, tmp_path: Path, is_github_app: bool) -> None:  # noqa: F811
     app, run = OAuthApp("client", "secret", CALLBACK, "", is_github_app), await world.push_deployment("@acme/ops")
@@ -69,6 +70,7 @@ async def test_people_sign_in_with_github(world: World, tmp_path: Path, is_githu
     assert as_people == ["/api/v3/user"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["secret", "expired", "used"])
 async def test_a_code_that_github_refuses_makes_no_session(world: World, tmp_path: Path, fault: str) -> None:  # noqa: F811
     (secret := tmp_path / "secret").write_text("wrong" if fault == "secret" else "secret")

@@ -49,6 +49,8 @@ from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 from support.service_harness import ServiceHarness
 
+pytestmark = pytest.mark.slow
+
 DEPLOY = f"{WORKFLOWS_DIR}/deploy.yml"
 FILES = {
     CI: f"on: pull_request\n{JOBS}",

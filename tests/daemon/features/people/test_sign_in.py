@@ -52,6 +52,7 @@ def forge_session(web: WebHarness, signer: int, url: str = URL, now_ms=unix_ms) 
     return {"cookie": f"{COOKIE}={PersonSessions(web.member.peer.node, key(signer), url, FORGE, now_ms).issue(ADA)}"}
 
 
+@pytest.mark.slow
 async def test_a_reader_sees_nothing_of_another_repository_through_any_route(
     web: WebHarness, autojump_clock: MockClock
 ) -> None:
@@ -152,6 +153,7 @@ async def test_a_repository_does_not_inherit_the_runs_of_its_namesake(web: WebHa
     assert (await web.browser.get(f"/v1/workflows/{old}")).status_code == 404
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["permission", "outage", "sign-out", "link"])
 async def test_the_feed_is_scoped_and_ends_with_the_access(
     web: WebHarness, autojump_clock: MockClock, loss: str

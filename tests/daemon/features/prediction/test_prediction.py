@@ -187,6 +187,7 @@ _TOKENS = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(strategies.lists(strategies.sampled_from(_TOKENS), max_size=30).map("".join))
 def test_any_text_can_be_parsed(text: str) -> None:

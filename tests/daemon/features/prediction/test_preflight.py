@@ -139,6 +139,7 @@ def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
     assert (checks[-1].name, checks[-1].value.endswith("not set: KEY")) == ("workflow secret", True)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("isolation", ["bwrap", pytest.param("host", marks=pytest.mark.nightly)])
 def test_doctor_starts_a_container(isolation: str) -> None:
     require_container_engine()

@@ -31,6 +31,7 @@ def test_a_step_that_calls_docker(predict: Predict) -> None:
     assert predict(run("docker run app"), job_engine_remedy="", podman_version=()) == [f"{SLOW}?"]
 
 
+@pytest.mark.slow
 def test_a_job_with_a_container(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (file := tmp_path / "ci.yml").write_text("on: push\njobs: {a: {runs-on: linux, container: b, steps: [run: ls]}}")
     document = run_command(capsys, "workflow", "run", str(file), "--dry-run", "--json").json()

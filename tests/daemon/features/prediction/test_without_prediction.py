@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PACKAGE = "coterie.features.prediction"
 WORKFLOW = "on: [push, issues]\njobs: {greet: {runs-on: ubuntu-latest, steps: [run: echo hello-$((1 + 1))]}}"
 PREDICTION = "issues events are never delivered"

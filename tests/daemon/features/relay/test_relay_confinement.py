@@ -142,6 +142,7 @@ def answer_rest(request):
     return [] if request.method == "GET" and LISTS.fullmatch(request.url.path) else ANSWER
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "values"),
     [

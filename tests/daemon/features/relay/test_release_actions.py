@@ -7,9 +7,13 @@ peter-evans/create-pull-request at 653ba8b2.
 from dataclasses import replace
 from functools import partial
 
+import pytest
+
 from daemon.features.relay.test_release_tools import open_job
 from support.fake_forge.forge import make_error_reply, make_json_reply
 from support.fake_forge.rest import REPO
+
+pytestmark = pytest.mark.slow
 
 APP = "/repos/acme/app"
 

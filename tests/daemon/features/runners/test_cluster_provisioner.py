@@ -122,6 +122,7 @@ async def test_capacity_is_zero_without_a_runner_binary_or_an_allowing_policy(
         assert make_provisioner(harness).get_capacity() == RunnerCapacity(slots, 0)
 
 
+@pytest.mark.slow
 async def test_a_runner_of_an_offline_member_is_stranded_and_can_be_stopped(tmp_path: Path) -> None:
     history = EventBuilder()
     history.join(2, "work", "submit")

@@ -66,6 +66,7 @@ async def wait_for_status(provider: RunnerProvider, predicate: Callable[[Autosca
             await trio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_an_expired_token_is_reloaded(scale_set: FakeScaleSet) -> None:
     provider, environment = make_provider(scale_set, "of-yesterday")
     async with http_client() as http, trio.open_nursery() as nursery:
@@ -76,6 +77,7 @@ async def test_an_expired_token_is_reloaded(scale_set: FakeScaleSet) -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_persistently_rejected_token_stops_the_provider(scale_set: FakeScaleSet) -> None:
     provider, _ = make_provider(scale_set, "of-yesterday")
     async with http_client() as http:
@@ -84,6 +86,7 @@ async def test_a_persistently_rejected_token_stops_the_provider(scale_set: FakeS
     assert provider.get_status() is None
 
 
+@pytest.mark.slow
 async def test_provisioner_errors_appear_in_the_status(scale_set: FakeScaleSet) -> None:
     provider, _ = make_provider(scale_set, "secret-token")
     scale_set.queue_jobs()

@@ -37,6 +37,7 @@ async def wait_until(predicate: Callable[[], object]) -> None:
             await trio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_the_listener_reports_jobs_runners_and_capacity(tmp_path: Path, scale_set: FakeScaleSet) -> None:
     harness = ServiceHarness(tmp_path, slots=2, labels=(format_runner_label("github"),))
     queues = make_queues(harness, scale_set)

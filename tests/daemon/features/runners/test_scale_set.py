@@ -37,6 +37,7 @@ async def _service(fake: FakeScaleSet, token: str = "secret-token") -> AsyncGene
         yield ActionsService(RunnerScope(host, "acme"), api, http, unix_ms)
 
 
+@pytest.mark.slow
 async def test_a_queued_job_is_received_and_counted() -> None:
     with serve_fake_scale_set() as fake:
         fake.queue_jobs()
@@ -46,12 +47,14 @@ async def test_a_queued_job_is_received_and_counted() -> None:
             assert fake.capacity == 5
 
 
+@pytest.mark.slow
 async def test_an_empty_poll_returns_none() -> None:
     with serve_fake_scale_set(poll_s=0.01) as fake:
         async with _queue(fake) as queue, queue.open_session():
             assert await queue.receive(1) is None
 
 
+@pytest.mark.slow
 async def test_a_message_is_deleted_once_it_was_read() -> None:
     with serve_fake_scale_set(poll_s=0.01) as fake:
         fake.queue_jobs()
@@ -61,6 +64,7 @@ async def test_a_message_is_deleted_once_it_was_read() -> None:
             assert await queue.receive(1) is None
 
 
+@pytest.mark.slow
 async def test_offered_jobs_are_acquired_and_completed_ones_do_not_block() -> None:
     with serve_fake_scale_set(poll_s=0.05) as fake:
         available, completed = fake.queue_jobs(2)
@@ -74,6 +78,7 @@ async def test_offered_jobs_are_acquired_and_completed_ones_do_not_block() -> No
             assert not fake.messages
 
 
+@pytest.mark.slow
 async def test_a_second_listener_waits_until_the_first_has_ended() -> None:
     waits = _Waits()
     with serve_fake_scale_set() as fake:
@@ -102,6 +107,7 @@ async def _listen_once(queue: ScaleSet) -> None:
         pass
 
 
+@pytest.mark.slow
 async def test_an_expired_queue_token_is_renewed() -> None:
     with serve_fake_scale_set(poll_s=0.01) as fake:
         async with _queue(fake) as queue, queue.open_session():
@@ -110,6 +116,7 @@ async def test_an_expired_queue_token_is_renewed() -> None:
             assert await queue.receive(1) == QueueUpdate(1)
 
 
+@pytest.mark.slow
 async def test_an_existing_scale_set_is_reused() -> None:
     with serve_fake_scale_set() as fake:
         for _ in range(2):
@@ -119,6 +126,7 @@ async def test_an_existing_scale_set_is_reused() -> None:
         assert fake.scale_sets[0]["RunnerSetting"]["disableUpdate"]
 
 
+@pytest.mark.slow
 async def test_a_duplicate_runner_name_is_rejected() -> None:
     with serve_fake_scale_set() as fake:
         async with _queue(fake) as queue, queue.open_session():
@@ -129,6 +137,7 @@ async def test_a_duplicate_runner_name_is_rejected() -> None:
                 await queue.prepare("a")
 
 
+@pytest.mark.slow
 async def test_an_idle_runner_can_be_removed_and_a_busy_one_stays() -> None:
     with serve_fake_scale_set() as fake:
         async with _queue(fake) as queue, queue.open_session():

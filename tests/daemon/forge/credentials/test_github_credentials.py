@@ -50,6 +50,7 @@ from support.peer_harness import PeerHarness
 from support.repository_harness import JOBS, RepositoryHarness
 
 
+@pytest.mark.slow
 async def test_an_app_alone_is_enough_to_poll(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
     environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
     member = RepositoryHarness(tmp_path, environment, app=create_app(github))
@@ -60,6 +61,7 @@ async def test_an_app_alone_is_enough_to_poll(tmp_path: Path, github: FakeForge)
         assert [plan.event for plan in member.list_plans()] == ["pull_request"]
 
 
+@pytest.mark.slow
 async def test_an_apps_refused_token_is_renewed_but_not_at_every_poll(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
     environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
     now = github.clock()
@@ -77,6 +79,7 @@ async def test_an_apps_refused_token_is_renewed_but_not_at_every_poll(tmp_path: 
         assert find_outages(member.peer.node) == {}
 
 
+@pytest.mark.slow
 async def test_a_replaced_token_ends_the_expiry_warning(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
     environment = github.get_environment()
     github.expiries["token"] = datetime.now(UTC) + timedelta(days=3)
@@ -115,6 +118,7 @@ def test_no_app_is_created_if_the_settings_cannot_name_it(tmp_path: Path, monkey
         _create_app(parse_host("http://127.0.0.1:1", {}), "acme", config, 0)
 
 
+@pytest.mark.slow
 async def test_a_new_token_ends_the_wait_for_a_rate_limit(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
     member, url, accessed = RepositoryHarness(tmp_path, github.get_environment()), f"{github.url}/acme/app", []
     member.service.added_poller.forge_interval_s = 0.05
@@ -196,6 +200,7 @@ async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harne
     assert find_given_key(harness.peer.node, key, unix_ms) is None
 
 
+@pytest.mark.slow
 async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> None:  # noqa: F811
     history, poller, observer = EventBuilder(), make_key(2).peer_id, make_key(3).peer_id
     history.join(2)
@@ -225,6 +230,7 @@ async def test_an_unusable_key_from_an_admin_does_not_stop_the_daemon(harness, g
     assert _read_app_key(settings, harness.peer, make_key(9)) is None
 
 
+@pytest.mark.slow
 async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryHarness, github: FakeForge) -> None:  # noqa: F811
     url = f"{github.url}/acme/app"
     github.expiries["token"] = datetime.now(UTC) + timedelta(days=8)
@@ -250,6 +256,7 @@ async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryH
     assert find_alerts(harness.peer.node) == {}
 
 
+@pytest.mark.slow
 async def test_members_with_different_apps_get_a_warning(harness: RepositoryHarness, github, monkeypatch) -> None:  # noqa: F811
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
     [repository] = harness.replica.coterie.repositories
@@ -273,6 +280,7 @@ def test_an_alert_is_sent_once_if_its_problem_lasts() -> None:
     assert (tracker.check(sent, 3 * PERSIST_S_MIN), tracker.list_ended([*sent, "since"])) == ({}, list(sent))
 
 
+@pytest.mark.slow
 async def test_pushes_of_githubs_own_jobs_start_nothing_and_hide_nothing(
     harness: RepositoryHarness,  # noqa: F811
     github: FakeForge,  # noqa: F811
@@ -291,6 +299,7 @@ async def test_pushes_of_githubs_own_jobs_start_nothing_and_hide_nothing(
     assert "permissions" not in plan.payload["repository"]
 
 
+@pytest.mark.slow
 async def test_an_app_that_pushes_is_a_sender_of_the_type_bot(harness: RepositoryHarness, github) -> None:  # noqa: F811
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
     github.state.push("acme/app", {CI: f"on: push\n{JOBS}"}, pusher="renovate[bot]")
@@ -299,6 +308,7 @@ async def test_an_app_that_pushes_is_a_sender_of_the_type_bot(harness: Repositor
     assert (plan.payload["sender"]["login"], plan.payload["sender"]["type"]) == ("renovate[bot]", "Bot")
 
 
+@pytest.mark.slow
 async def test_anonymous_polling_is_an_outage_until_there_is_a_token(tmp_path: Path, github, monkeypatch) -> None:  # noqa: F811
     environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
     monkeypatch.setattr("coterie.forge.credentials.tokens.read_gh_token", lambda _: "")
@@ -316,6 +326,7 @@ async def test_anonymous_polling_is_an_outage_until_there_is_a_token(tmp_path: P
         assert find_outages(member.peer.node) == {}
 
 
+@pytest.mark.slow
 async def test_githubs_merge_commit_counts_after_the_base_has_moved(
     harness: RepositoryHarness,  # noqa: F811
     github: FakeForge,  # noqa: F811
@@ -331,6 +342,7 @@ async def test_githubs_merge_commit_counts_after_the_base_has_moved(
     assert (plan.git.sha, counts) == (merge, [1, 1, 2, 0])
 
 
+@pytest.mark.slow
 async def test_a_token_that_cannot_read_pull_requests_still_runs_pushes(harness: RepositoryHarness, github) -> None:  # noqa: F811
     github.permissions["token"] = {"metadata": "read", "contents": "read"}
     await harness.service.add(f"{github.url}/acme/app", "", "", None)

@@ -220,6 +220,7 @@ async def test_a_single_sign_on_error_is_reported(autojump_clock):
     assert (raised.value.exit_code, "authorize the token at https://github.com" in raised.value.hint) == (4, True)
 
 
+@pytest.mark.slow
 async def test_falls_back_to_rest_when_an_older_server_rejects_the_query(autojump_clock):
     github = make_forge()
     message = "Field 'repositories' doesn't accept argument 'isArchived'"

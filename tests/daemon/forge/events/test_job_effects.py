@@ -64,6 +64,7 @@ async def local(tmp_path: Path, bare: WorkTree) -> AsyncGenerator[RepositoryHarn
         yield harness
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [
@@ -101,6 +102,7 @@ async def test_a_false_old_commit_does_not_run_a_forks_workflow(tmp_path, local,
     assert local.list_plans() == []
 
 
+@pytest.mark.slow
 async def test_a_failure_of_git_does_not_drop_the_push_under_a_jobs(local, bare, monkeypatch):
     pushed = bare.git("rev-parse", "refs/pull/1/head")
     by_job = bare.git("commit-tree", "-p", pushed, "-m", "job", f"{pushed}^{{tree}}")
@@ -120,6 +122,7 @@ async def test_a_failure_of_git_does_not_drop_the_push_under_a_jobs(local, bare,
     assert [plan.git.sha for plan in local.list_plans()] == [pushed]
 
 
+@pytest.mark.slow
 async def test_an_old_record_outlasts_a_poll_that_defers_its_push(local, bare, monkeypatch):
     first = bare.git("rev-parse", "main")
     await record(local, "refs/heads/new", "", first)
@@ -133,6 +136,7 @@ async def test_an_old_record_outlasts_a_poll_that_defers_its_push(local, bare, m
     assert local.list_plans() == []
 
 
+@pytest.mark.slow
 async def test_a_withdrawal_keeps_the_records_of_other_jobs(local):
     [view], (a, b, c) = local.service.list_repositories(), (letter * 40 for letter in "abc")
     recorder, update = PushRecorder(local.peer.node, view.id), RefUpdate(MAIN, a, b)
@@ -184,6 +188,7 @@ async def poll(harness: RepositoryHarness) -> list[tuple[int, str]]:
     return sorted({(plan.payload.get("number"), plan.payload.get("action")) for plan in harness.list_plans()})
 
 
+@pytest.mark.slow
 async def test_a_pull_request_that_a_jobs_push_merges_starts_nothing(hosted):
     harness, github = hosted
     by_person, by_job = (open_pull_request(github, {name: "1"}, fork="bob/app") for name in "bc")
@@ -198,6 +203,7 @@ async def test_a_pull_request_that_a_jobs_push_merges_starts_nothing(hosted):
     assert await poll(harness) == [(1, "closed")]
 
 
+@pytest.mark.slow
 async def test_a_merge_counts_only_if_the_base_branch_has_it(hosted, monkeypatch):
     harness, github = hosted
     monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
@@ -209,6 +215,7 @@ async def test_a_merge_counts_only_if_the_base_branch_has_it(hosted, monkeypatch
     assert harness.service.list_repositories()[0].pull_requests == ()
 
 
+@pytest.mark.slow
 async def test_what_a_forge_does_to_pull_requests_and_releases_after_a_jobs_push_starts_nothing(hosted):
     harness, github = hosted
     repo, pulls = github.state.repos["acme/app"], [open_pull_request(github, {"b": str(n)}) for n in range(4)]
@@ -235,6 +242,7 @@ async def test_what_a_forge_does_to_pull_requests_and_releases_after_a_jobs_push
     assert await poll(harness) == [(4, "closed")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_owners", [True, False])
 async def test_a_request_to_code_owners_after_a_jobs_push_starts_nothing(hosted, monkeypatch, has_owners):
     harness, github = hosted
@@ -263,6 +271,7 @@ async def test_a_push_that_would_take_effect_only_after_another_is_refused(tmp_p
         assert "has changed" in (await http.post(url, content=content, headers=headers, timeout=REQUEST_S_MAX)).text
 
 
+@pytest.mark.slow
 async def test_releases_and_deletions_of_tags_take_turns(hosted, tmp_path, monkeypatch):
     _, github = hosted
     push(github, "refs/tags/v1", {"c": "1"})
@@ -326,6 +335,7 @@ async def test_the_record_of_a_slow_push_is_renewed(local, mock_clock):
     assert records.list_overdue(local.peer.node, view.id)
 
 
+@pytest.mark.slow
 async def test_a_person_can_close_a_pull_request_whose_base_a_job_has_recreated(hosted, monkeypatch):
     harness, github = hosted
     pull, main = open_pull_request(github, {"b": "1"}), github.state.repos["acme/app"].commit

@@ -4,6 +4,8 @@ import json
 from fnmatch import fnmatch
 from functools import cache
 
+import pytest
+
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie_protocols.workflow.planning.static_contexts import complete_payload
@@ -51,6 +53,7 @@ def list_missing(payload, examples, prefix=""):
     return missing
 
 
+@pytest.mark.slow
 async def test_events_have_the_fields_of_the_examples(tmp_path):
     github = FakeForge()
     github.state.users |= {"ada", "ghost"}

@@ -40,6 +40,7 @@ def list_events(harness: RepositoryHarness) -> list[tuple[str, str, str]]:
     return [(plan.event, plan.git.ref_name, plan.git.sha) for plan in harness.list_plans()]
 
 
+@pytest.mark.slow
 async def test_the_first_push_a_rollback_and_a_recreated_tag_all_run(harness: RepositoryHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "app")
     await harness.service.add(str(work.directory), "", "", None)
@@ -71,6 +72,7 @@ async def test_a_poll_waits_until_a_jobs_commit_through_the_api_is_recorded(harn
     assert list_events(harness) == [("push", "main", by_person)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "is_committed"), [(502, True), (201, True), (422, False)])
 async def test_a_jobs_commit_through_the_api_starts_nothing_even_if_its_id_is_never_recorded(
     harness: RepositoryHarness, tmp_path: Path, status: int, is_committed: bool
@@ -102,6 +104,7 @@ async def test_a_jobs_commit_through_the_api_starts_nothing_even_if_its_id_is_ne
     assert list_events(harness) == [("push", "main", earlier), ("push", "main", later)]
 
 
+@pytest.mark.slow
 async def test_creating_and_deleting_a_branch_are_events(harness: RepositoryHarness) -> None:
     work = await add(harness, f"on: [create, delete]\n{JOBS}")
     for options in ((), ("-D",)):
@@ -113,6 +116,7 @@ async def test_creating_and_deleting_a_branch_are_events(harness: RepositoryHarn
     ]
 
 
+@pytest.mark.slow
 async def test_a_push_by_a_job_starts_nothing_but_hides_no_other_push(harness: RepositoryHarness) -> None:
     work = await add(harness, f"on: push\n{JOBS}")
     (view,) = harness.service.list_repositories()
@@ -126,6 +130,7 @@ async def test_a_push_by_a_job_starts_nothing_but_hides_no_other_push(harness: R
     assert [commit for _, _, commit in list_events(harness)] == [by_person, later, by_job]
 
 
+@pytest.mark.slow
 async def test_an_invalid_workflow_fails_and_keeps_its_last_valid_schedule(harness: RepositoryHarness) -> None:
     work = await add(harness, NIGHTLY)
     work.commit({CI: f"{NIGHTLY}run-name: ${{{{ x }}}}\n"})
@@ -153,6 +158,7 @@ async def test_a_trigger_with_invalid_unicode_is_rejected(harness: RepositoryHar
             await harness.trigger(TriggerRequest("workflow_dispatch", payload, inputs))
 
 
+@pytest.mark.slow
 async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> None:
     work = await add(harness, f"on: workflow_dispatch\n{JOBS}")
     tagged = work.commit({"a": "1"})
@@ -166,6 +172,7 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
     assert all(plan.git.provenance.is_fetched for plan in harness.list_plans())
 
 
+@pytest.mark.slow
 async def test_a_schedule_fetches_the_newest_commit_first(harness: RepositoryHarness) -> None:
     work = await add(harness, NIGHTLY)
     work.commit({CI: NIGHTLY.replace("0 5", "0 6")})
@@ -175,6 +182,7 @@ async def test_a_schedule_fetches_the_newest_commit_first(harness: RepositoryHar
     assert harness.list_registered() == {f"app:{CI}": ("0 6 * * *",)}
 
 
+@pytest.mark.slow
 async def test_a_client_cannot_claim_that_its_commit_was_fetched(harness: RepositoryHarness) -> None:
     work = await add(harness, f"on: push\n{JOBS}")
     work.commit({"a": "1"})
@@ -185,6 +193,7 @@ async def test_a_client_cannot_claim_that_its_commit_was_fetched(harness: Reposi
     assert (provenance.is_added, provenance.is_fetched) == (True, False)
 
 
+@pytest.mark.slow
 async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryHarness, monkeypatch) -> None:
     monkeypatch.setattr("coterie.forge.events.absences.ABSENT_S_MIN", 0.0)
     work = await add(harness, NIGHTLY)
@@ -214,6 +223,7 @@ async def test_a_watched_directory_keeps_its_schedules_until_it_stays_missing(
     assert harness.list_registered() == {}
 
 
+@pytest.mark.slow
 async def test_a_watched_commit_is_registered_before_its_runs(harness: RepositoryHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "site")
     work.commit({CI: f"on: push\n{JOBS}"})
@@ -234,6 +244,7 @@ async def test_a_repository_that_briefly_has_no_refs_repeats_no_push(harness: Re
     assert harness.list_submits() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["add", "watch"])
 async def test_an_unrelated_directory_cannot_take_a_name(harness: RepositoryHarness, command: str) -> None:
     async def register(parent: str) -> None:

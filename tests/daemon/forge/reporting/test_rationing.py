@@ -50,6 +50,7 @@ def fifth_of_the_limits(monkeypatch):
     monkeypatch.setattr("bench.bench_budget.MATRIX", SMALL_MATRIX)
 
 
+@pytest.mark.slow
 async def test_required_checks_arrive_within_a_minute_on_a_busy_day(fifth_of_the_limits, autojump_clock):
     account = BusyAccount()
     async with account.start():
@@ -60,6 +61,7 @@ async def test_required_checks_arrive_within_a_minute_on_a_busy_day(fifth_of_the
     assert states[-1] == dict.fromkeys((*REQUIRED, ""), "success")
 
 
+@pytest.mark.slow
 async def test_a_small_team_gets_two_statuses_per_job_and_no_summary(autojump_clock):
     account = BusyAccount()
     async with account.start():
@@ -73,6 +75,7 @@ async def test_a_small_team_gets_two_statuses_per_job_and_no_summary(autojump_cl
     assert len(account.forge.writes["token"]) == 12 * 2 * len(JOBS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_app", [False, True])
 async def test_the_summary_shows_an_omitted_failure_and_waits_for_its_write(autojump_clock, as_app):
     account = BusyAccount(as_app=as_app)
@@ -111,6 +114,7 @@ async def test_a_matrix_does_not_delay_the_required_checks_of_its_own_repository
     assert account.get_states(matrix) == dict.fromkeys((*SMALL_MATRIX, ""), "success")
 
 
+@pytest.mark.slow
 async def test_a_repository_with_unreadable_rules_gets_its_share_and_no_more(autojump_clock):
     account = BusyAccount()
     async with account.start():

@@ -249,6 +249,7 @@ async def test_a_run_for_a_tag_does_not_hide_the_failure_on_the_branch(tmp_path,
     assert {states["coterie: ci.yml / t"] for *_, states in sender.reports} == {"failure"}
 
 
+@pytest.mark.slow
 async def test_an_unexpected_error_fails_only_one_attempt(tmp_path, autojump_clock):
     history, run = make_pushed_run(tmp_path)
     sender = FakeSender(RecursionError())

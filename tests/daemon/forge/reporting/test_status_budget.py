@@ -4,6 +4,7 @@ import json
 from collections import Counter
 from functools import partial
 
+import pytest
 import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
@@ -31,6 +32,7 @@ jobs:
 """
 
 
+@pytest.mark.slow
 async def test_a_job_costs_at_most_two_writes(world: World) -> None:
     """Both senders see every state of the run. The reporter skips some, and so writes no more than this."""
     node, replica, github = world.harness.node, world.harness.replica, world.github

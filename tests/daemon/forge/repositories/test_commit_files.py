@@ -133,6 +133,7 @@ async def test_subdirectories_of_the_workflow_directory_are_ignored(tmp_path: Pa
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_depth", [0, 1])
 @pytest.mark.parametrize("is_published", [False, True])
 async def test_a_step_can_deepen_the_merge_commit_of_a_pull_request(
@@ -168,6 +169,7 @@ def make_workflow(inputs: str) -> str:
     return f"on: push\njobs: {{a: {{runs-on: linux, steps: [{{uses: actions/checkout@v5, with: {{{inputs}}}}}]}}}}"
 
 
+@pytest.mark.slow
 async def test_history_is_packed_as_deep_as_asked_and_a_checkout_fetches_more(tmp_path: Path) -> None:
     forge, job, archive = WorkTree.create(tmp_path / "forge"), WorkTree(tmp_path / "job"), tmp_path / "source.tar"
     commits = [forge.commit({"a": str(number)}) for number in range(6)][::-1]

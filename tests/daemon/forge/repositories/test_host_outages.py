@@ -33,6 +33,7 @@ async def status(harness: RepositoryHarness) -> AsyncGenerator[Status]:
         yield status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [503, 429, "Connection refused", "git timed out after 30 s"])
 async def test_a_push_and_its_schedule_outlast_a_short_outage(
     harness: RepositoryHarness, work: WorkTree, status: Status, monkeypatch: pytest.MonkeyPatch, failure: int | str
@@ -55,6 +56,7 @@ async def test_a_push_and_its_schedule_outlast_a_short_outage(
     assert list(harness.list_registered().values()) == [("0 3 * * *",)]
 
 
+@pytest.mark.slow
 async def test_a_long_outage_fails_the_run_and_blocks_no_other_branch(
     harness: RepositoryHarness, work: WorkTree, status: Status, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +74,7 @@ async def test_a_long_outage_fails_the_run_and_blocks_no_other_branch(
     assert "error: 503" in state.problems[CI]
 
 
+@pytest.mark.slow
 async def test_a_missing_repository_fails_at_once(harness: RepositoryHarness, work: WorkTree, status: Status) -> None:
     status["anonymous"] = 404
     work.commit({CI: CALLER})

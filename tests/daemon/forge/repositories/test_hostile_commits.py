@@ -16,6 +16,8 @@ from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
+pytestmark = pytest.mark.slow
+
 CI = f"{WORKFLOWS_DIR}/ci.yml"
 LONG = "x" * 300
 

@@ -87,6 +87,7 @@ async def test_a_push_starts_the_tagged_workflows_of_that_commit(harness: SyncHa
     assert (facts.repository, facts.ref, facts.tags) == ("github.com/acme/app", "refs/heads/main", {"": ("p2p-only",)})
 
 
+@pytest.mark.slow
 async def test_a_deleted_workflow_is_no_result_of_its_branch(harness: SyncHarness) -> None:
     async def list_latest() -> list[str]:
         await harness.sync()
@@ -104,6 +105,7 @@ async def test_a_deleted_workflow_is_no_result_of_its_branch(harness: SyncHarnes
     assert sorted(await list_latest()) == ["fetch.yml", "scrape.yml"]
 
 
+@pytest.mark.slow
 async def test_a_successor_starts_missed_pushes_without_duplicates(harness: SyncHarness) -> None:
     await harness.sync()
     first = harness.commit({}, a="2")
@@ -117,6 +119,7 @@ async def test_a_successor_starts_missed_pushes_without_duplicates(harness: Sync
     assert [key.rpartition("/")[2] for _, key in harness.list_runs()] == [first, second]
 
 
+@pytest.mark.slow
 async def test_only_allowed_refs_trigger_runs(harness: SyncHarness) -> None:
     harness.work.git("branch", "next")
     await harness.sync()
@@ -139,6 +142,7 @@ def registered(harness: SyncHarness) -> dict[str, tuple[tuple[str, str], ...]]:
     return {name: entry.op.schedules for name, entry in registrations if entry.op.shared}
 
 
+@pytest.mark.slow
 async def test_scheduled_workflows_are_registered_from_the_default_branch(harness: SyncHarness) -> None:
     harness.commit({"nightly": NIGHTLY, "untagged": NIGHTLY.replace("P2P", "")})
     await harness.sync()

@@ -16,6 +16,8 @@ from coterie_protocols.workflow.blobs.document import decode_submission_untruste
 from support.git_repository import WorkTree
 from support.repository_harness import WORKFLOWS_DIR, RepositoryHarness
 
+pytestmark = pytest.mark.slow
+
 CI = "on: {push: {branches: [main]}}\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 NIGHTLY = "on: {schedule: [{cron: '0 5 * * *'}]}\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 

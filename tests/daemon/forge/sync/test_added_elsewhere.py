@@ -34,6 +34,7 @@ async def harness(tmp_path: Path) -> AsyncGenerator[RepositoryHarness]:
         yield harness
 
 
+@pytest.mark.slow
 async def test_a_pull_request_on_forgejo_runs_and_one_from_a_fork_waits(
     harness: RepositoryHarness, forgejo: FakeForge, tmp_path: Path
 ) -> None:
@@ -65,6 +66,7 @@ async def test_an_ssh_url_leads_to_the_forge_of_the_same_name(url: str) -> None:
     assert (repository.host_type, repository.url) == ("gitea", "https://forge.test/Acme/app.git")
 
 
+@pytest.mark.slow
 async def test_a_server_without_a_forge_is_polled_over_ssh(
     harness: RepositoryHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

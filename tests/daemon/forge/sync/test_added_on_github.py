@@ -46,6 +46,8 @@ from support.relay_harness import open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 from support.service_harness import ServiceHarness
 
+pytestmark = pytest.mark.slow
+
 CI = f"{WORKFLOWS_DIR}/ci.yml"
 TRIGGERS = """
   pull_request: {types: [opened, synchronize, closed, enqueued]}

@@ -20,6 +20,8 @@ from support.git_repository import WorkTree
 from support.repository_harness import JOBS, RepositoryHarness
 from support.service_harness import ServiceHarness
 
+pytestmark = pytest.mark.slow
+
 POLLER, SUBMITTER = 1, 2
 NAME, MAIN = "github.com/acme/app", "refs/heads/main"
 

@@ -20,6 +20,8 @@ from support.fake_forge.server import serve_forge
 from support.repository_harness import RepositoryHarness
 from support.servers import LAPTOP, SERVER
 
+pytestmark = pytest.mark.slow
+
 ON_ALL_FORGES = pytest.mark.parametrize("forge", ["github", "gitea", "forgejo"], indirect=True)
 
 

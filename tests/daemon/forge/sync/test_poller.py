@@ -72,6 +72,7 @@ async def harness(tmp_path: Path) -> AsyncGenerator[PollingHarness]:
         yield harness
 
 
+@pytest.mark.slow
 async def test_a_broken_repository_or_owner_does_not_block_others(harness: PollingHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     first = work.commit({".github/workflows/a.yml": WORKFLOW})
@@ -101,6 +102,7 @@ async def test_an_unchanged_repository_is_not_fetched_again(harness: PollingHarn
     assert harness.states["github.com/acme/app"].problem == ""
 
 
+@pytest.mark.slow
 async def test_the_push_that_adds_the_first_tag_starts_a_run(harness: PollingHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     harness.lists["acme"] = [harness.make_summary("app", work.commit({"a": "1"}), is_tagged=False)]
@@ -112,6 +114,7 @@ async def test_the_push_that_adds_the_first_tag_starts_a_run(harness: PollingHar
     assert harness.list_pushed_commits() == [tagged]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_empty", [False, True], ids=["unlisted", "listed as empty"])
 async def test_workflows_are_unregistered_while_their_repository_stays_missing(
     harness: PollingHarness, monkeypatch: pytest.MonkeyPatch, is_empty: bool
@@ -129,6 +132,7 @@ async def test_workflows_are_unregistered_while_their_repository_stays_missing(
         assert len(harness.states) == count
 
 
+@pytest.mark.slow
 async def test_a_repository_is_released_at_once_if_another_one_has_its_name(harness: PollingHarness) -> None:
     commit = WorkTree.create(harness.tmp_path / "acme" / "app.git").commit({".github/workflows/a.yml": WORKFLOW})
     for host_id in ("7", "8"):
@@ -137,6 +141,7 @@ async def test_a_repository_is_released_at_once_if_another_one_has_its_name(harn
         assert [item.host_id for item in harness.replica.coterie.repositories] == [host_id]
 
 
+@pytest.mark.slow
 async def test_pull_requests_are_still_polled_if_the_workflow_directory_is_not_found(harness: PollingHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     listed = harness.make_summary("app", work.commit({".github/workflows/a.yml": WORKFLOW}))
@@ -149,6 +154,7 @@ async def test_pull_requests_are_still_polled_if_the_workflow_directory_is_not_f
     assert harness.states["github.com/acme/app"].subscription.pull_requests
 
 
+@pytest.mark.slow
 async def test_a_renamed_repository_keeps_its_cursors_and_run_numbers(harness: PollingHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     workflow = WORKFLOW.replace("on: push", "on: {push: , schedule: [{cron: '0 5 * * *'}]}")
@@ -206,6 +212,7 @@ async def test_a_member_with_a_rejected_token_steps_down(harness: PollingHarness
     assert harness.requests == ["acme"] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["listing fails", "fetch fails", "fetch hangs"])
 async def test_a_member_that_the_host_fails_hands_over(
     harness: PollingHarness, autojump_clock: object, monkeypatch: pytest.MonkeyPatch, fault: str

@@ -38,6 +38,7 @@ async def explain(harness: RepositoryHarness, commit: str) -> dict[str, str]:
     return {item.workflow: item.reason for change in view.changes for item in change.reasons}
 
 
+@pytest.mark.slow
 async def test_a_push_records_only_the_workflows_that_did_not_start(
     harness: RepositoryHarness, github: FakeForge
 ) -> None:
@@ -58,6 +59,7 @@ async def test_a_push_records_only_the_workflows_that_did_not_start(
     assert read_notes(node, build_topic(id_, REASONS)) == {}
 
 
+@pytest.mark.slow
 async def test_a_pull_request_is_explained_until_it_runs(harness: RepositoryHarness, github: FakeForge) -> None:
     github.state.push("bob/app", {"a": "1"})
     await add(harness, github)
@@ -82,6 +84,7 @@ async def test_a_pull_request_is_explained_until_it_runs(harness: RepositoryHarn
     assert await explain(harness, pull["head"]["sha"]) == {"": "the commit message contains [skip ci]"}
 
 
+@pytest.mark.slow
 async def test_a_branch_awaits_its_pull_request(harness: RepositoryHarness, github: FakeForge) -> None:
     await add(harness, github, files=("ci.yml",))
     pull = open_pull_request(github, FILTERED)
@@ -96,6 +99,7 @@ async def test_a_branch_awaits_its_pull_request(harness: RepositoryHarness, gith
         pull["head"]["sha"] = commit
 
 
+@pytest.mark.slow
 async def test_a_failure_to_record_reasons_fails_no_poll(
     harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
 ) -> None:

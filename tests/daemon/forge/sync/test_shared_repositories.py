@@ -29,6 +29,8 @@ from support.repository_harness import RepositoryHarness
 from support.servers import LAPTOP, SERVER, build_history, continue_history
 from support.service_harness import ServiceHarness
 
+pytestmark = pytest.mark.slow
+
 
 class Team:
     """An admin, a server and a laptop, which run one after another."""

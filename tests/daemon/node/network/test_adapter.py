@@ -52,6 +52,7 @@ def test_adapter_implements_the_network_protocol() -> None:
     assert needs(Libp2pNetwork.__new__(Libp2pNetwork))
 
 
+@pytest.mark.slow
 async def test_an_announcement_reaches_all_members_once() -> None:
     async with open_libp2p_node(1) as a, open_libp2p_node(2) as b, open_libp2p_node(3) as c:
         b.network.keep_connected(a.peer, a.network.addresses())
@@ -100,6 +101,7 @@ async def test_full_queue_drops_the_oldest_announcement() -> None:
         assert node.libp2p.counters().dropped == {"announcement queue full": 2}
 
 
+@pytest.mark.slow
 async def test_reconnects_to_a_peer_that_restarts_on_the_same_port() -> None:
     async with open_libp2p_node(1) as remaining:
         async with open_libp2p_node(2) as first:
@@ -114,6 +116,7 @@ async def test_reconnects_to_a_peer_that_restarts_on_the_same_port() -> None:
         assert [type(stimulus) for stimulus in remaining.stimuli] == [PeerConnected, PeerDisconnected] * 2
 
 
+@pytest.mark.slow
 async def test_removed_member_is_disconnected_and_not_redialed() -> None:
     short = replace(SETTINGS, untrusted_s_max=0.5, watchdog_interval_s=0.2)
     async with open_libp2p_node(1, short) as member, open_libp2p_node(2) as revoked:
@@ -127,6 +130,7 @@ async def test_removed_member_is_disconnected_and_not_redialed() -> None:
         await poll_until(lambda: bool(reconnector.get_selected()))
 
 
+@pytest.mark.slow
 async def test_reconnects_to_stored_peers_after_a_restart() -> None:
     peer_store = MemoryPeerStore()
     async with open_libp2p_node(1) as remaining:
@@ -140,6 +144,7 @@ async def test_reconnects_to_stored_peers_after_a_restart() -> None:
             await wait_until_connected(second, remaining)
 
 
+@pytest.mark.slow
 async def test_member_beyond_the_dial_limit_is_dialed_on_demand() -> None:
     async def blob(_: bytes) -> AsyncGenerator[bytes]:
         yield b"a blob"
@@ -167,6 +172,7 @@ async def test_new_addresses_are_dialed_immediately() -> None:
         await wait_until_connected(local, remote)
 
 
+@pytest.mark.slow
 async def test_first_address_that_responds_is_used() -> None:
     silent = await trio.open_tcp_listeners(0, host="127.0.0.1")  # Accepts connections but never responds.
     with silent[0].socket:
@@ -201,6 +207,7 @@ async def test_simultaneous_dials_produce_one_connected_stimulus() -> None:
         assert len(left.get_stimuli(PeerConnected)) == len(right.get_stimuli(PeerConnected)) == 1
 
 
+@pytest.mark.slow
 async def test_dropped_peer_is_rejected_during_its_penalty() -> None:
     async with open_libp2p_node(1, replace(SETTINGS, penalty_s=0.5)) as strict, open_libp2p_node(2) as other:
         other.network.keep_connected(strict.peer, strict.network.addresses())
@@ -222,6 +229,7 @@ async def test_non_member_frames_are_limited() -> None:
         assert member.get_frames() == [b"\x00", b"\x01", b"\x02"]
 
 
+@pytest.mark.slow
 async def test_non_member_is_disconnected_after_a_timeout() -> None:
     async with open_libp2p_node(1, replace(SETTINGS, untrusted_s_max=0.3)) as member, open_libp2p_node(2) as non_member:
         member.non_members.add(non_member.peer)
@@ -230,6 +238,7 @@ async def test_non_member_is_disconnected_after_a_timeout() -> None:
         assert member.libp2p.counters().dropped["stranger stayed"] == 1
 
 
+@pytest.mark.slow
 async def test_keepalives_prevent_an_idle_fetch_from_timing_out() -> None:
     requested, settings = trio.Event(), replace(SETTINGS, fetch_idle_timeout_s=0.4, keepalive_s=0.05)
 

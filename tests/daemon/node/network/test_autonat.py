@@ -38,6 +38,7 @@ async def request_dial_back(peer: HostilePeer, node: Libp2pNode, addresses: Sequ
     return response.dialResponse
 
 
+@pytest.mark.slow
 async def test_dial_back_fails_for_a_closed_port_or_another_peer() -> None:
     async with (
         open_libp2p_node(1) as node,
@@ -58,6 +59,7 @@ async def test_dial_back_to_another_host_is_rejected() -> None:
         assert response.status == Message.E_DIAL_REFUSED
 
 
+@pytest.mark.slow
 async def test_dial_back_is_members_only_and_rate_limited() -> None:
     async with open_libp2p_node(1) as node, open_hostile_peer(2) as non_member, open_hostile_peer(3) as member:
         first = await request_dial_back(member, node, ["/ip4/127.0.0.1/tcp/9"])
@@ -68,6 +70,7 @@ async def test_dial_back_is_members_only_and_rate_limited() -> None:
             await request_dial_back(non_member, node, ["/ip4/127.0.0.1/tcp/9"])
 
 
+@pytest.mark.slow
 async def test_members_determine_each_others_reachability(monkeypatch: pytest.MonkeyPatch) -> None:
     speed_up_relaying(monkeypatch)
     async with open_libp2p_node(1) as node, open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden:
@@ -119,6 +122,7 @@ def test_only_members_confirm_addresses() -> None:
     ).get_confirmed_addresses() == (PUBLIC_ADDRESS,)
 
 
+@pytest.mark.slow
 async def test_recheck_notices_a_forwarded_port_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     speed_up_relaying(monkeypatch)
     reached = ""
@@ -142,6 +146,7 @@ async def test_recheck_notices_a_forwarded_port_at_once(monkeypatch: pytest.Monk
         assert node.libp2p.report().nat.reachable == "yes"
 
 
+@pytest.mark.slow
 async def test_one_peer_repeats_a_failed_test_and_the_others_confirm_a_success(monkeypatch: pytest.MonkeyPatch) -> None:
     speed_up_relaying(monkeypatch)
     reached, requests = "", Counter[PeerId]()

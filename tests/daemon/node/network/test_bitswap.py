@@ -72,6 +72,7 @@ async def download(node: Libp2pNode, source: str, cid: Cid) -> bytes:
     return data
 
 
+@pytest.mark.slow
 async def test_downloads_a_file_from_a_peer() -> None:
     large = os.urandom(40 * LEAF_BYTES + 5)
     async with open_libp2p_node(1, blocks=MemoryBlocks(large, b"tiny")) as a, open_libp2p_node(2) as b:
@@ -110,6 +111,7 @@ async def test_unauthorized_peer_cannot_distinguish_private_from_missing_blobs(
             assert not blocks.read_count
 
 
+@pytest.mark.slow
 async def test_configured_reader_stays_connected() -> None:
     settings = replace(SETTINGS, blob_readers=frozenset({"reader"}), untrusted_s_max=0.2)
     async with open_libp2p_node(2) as reader, open_libp2p_node(3) as non_member:
@@ -136,6 +138,7 @@ async def test_unreachable_or_invalid_sources_raise() -> None:
                 await download(a, source, compute_file_cid(b""))
 
 
+@pytest.mark.slow
 async def test_invalid_messages_and_unsolicited_blocks_do_not_affect_other_peers() -> None:
     async with (
         open_libp2p_node(1, blocks=MemoryBlocks(b"x")) as a,
@@ -202,6 +205,7 @@ async def test_reconnecting_peer_is_served_on_the_new_connection() -> None:
         assert node.blocks() == [b"a", b"b"]
 
 
+@pytest.mark.slow
 async def test_configured_reader_receives_a_have_on_every_connection() -> None:
     async with open_hostile_peer(2) as visitor, open_hostile_peer(3) as non_member:
         readers = replace(SETTINGS, blob_readers=frozenset({visitor.peer, ANYONE}))
@@ -221,6 +225,7 @@ async def test_configured_reader_receives_a_have_on_every_connection() -> None:
             assert non_member_node.messages == []
 
 
+@pytest.mark.slow
 async def test_long_wantlists_are_truncated() -> None:
     """Kubo sends wantlists of up to 2 MiB."""
     wants = [Want(RAW_PREFIX + number.to_bytes(32, "big"), "have", send_dont_have=False) for number in range(45_000)]

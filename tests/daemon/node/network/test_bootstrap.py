@@ -34,6 +34,7 @@ def get_state(node: Libp2pNode) -> BootstrapState:
     return report.state
 
 
+@pytest.mark.slow
 async def test_configured_peers_are_dialed_at_startup() -> None:
     async with open_libp2p_node(1) as remote:
         settings = replace(SETTINGS, bootstrap=(format_bootstrap_address(remote),))
@@ -51,6 +52,7 @@ def logs() -> Iterator[list[EventDict]]:
         yield entries
 
 
+@pytest.mark.slow
 async def test_failed_search_is_no_longer_reported_once_the_peer_connects() -> None:
     async with open_libp2p_node(1) as remote:
         address = format_bootstrap_address(remote)

@@ -74,6 +74,7 @@ def has_provided(member: Libp2pNode) -> bool:
     return report is not None and report.provided_age_s is not None
 
 
+@pytest.mark.slow
 async def test_members_discover_each_other_through_a_shared_node() -> None:
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
@@ -90,6 +91,7 @@ async def test_members_discover_each_other_through_a_shared_node() -> None:
                 assert HandshakeCompleted(node.peer) not in [*local.stimuli, *remote.stimuli]
 
 
+@pytest.mark.slow
 async def test_long_offline_member_finds_a_member_that_awaits_it(fast_rounds: None) -> None:
     """The two know each other's keys but share no address or alias."""
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
@@ -105,6 +107,7 @@ async def test_long_offline_member_finds_a_member_that_awaits_it(fast_rounds: No
                 await wait_until_connected(remote, local)
 
 
+@pytest.mark.slow
 async def test_older_release_is_found_under_its_own_rendezvous_key(fast_rounds: None) -> None:
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
@@ -173,6 +176,7 @@ class AddresslessProviderNode(FixedReplyNode):
         return KadMessage(request.kind, request.key, matches)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("inbound_nodes")
 async def test_provider_without_addresses_is_looked_up_by_peer_id(fast_rounds: None) -> None:
     async with (
@@ -236,6 +240,7 @@ class CountingDiscovery(DhtDiscovery):
         return True
 
 
+@pytest.mark.slow
 async def test_search_for_an_offline_member_backs_off(autojump_clock: MockClock) -> None:
     """The member searches for this node when it comes back online."""
     neighbors = Neighbors()
@@ -311,6 +316,7 @@ async def test_failed_rounds_back_off_from_the_base_delay(
     assert [later - earlier for earlier, later in pairwise(discovery.start_times)] == pytest.approx(delays_s)
 
 
+@pytest.mark.slow
 async def test_own_node_serves_discovery_without_the_public_network() -> None:
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
@@ -332,6 +338,7 @@ class ReferringNode(DhtNode):
         return KadMessage(request.kind, request.key, (self.referral,))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_public", [True, False])
 async def test_referrals_are_followed_and_remembered_only_on_the_public_network(is_public: bool) -> None:
     async with open_hostile_peer(1, listen=LOOPBACK) as seed, open_hostile_peer(4, listen=LOOPBACK) as other:

@@ -52,6 +52,7 @@ def find_nearest(key: bytes, among: list[PeerInfo], count: int = BUCKET_SIZE) ->
     return sorted(among, key=lambda node: hash_peer_id(node.peer) ^ hash_key(key))[:count]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead_share", [0.0, 0.5])
 def test_lookup_finds_the_nearest_live_nodes(dead_share: float) -> None:
     rng = Random(7)

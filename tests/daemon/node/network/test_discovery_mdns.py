@@ -23,6 +23,7 @@ PEER, OTHER = make_node_key(1).peer_id, make_node_key(2).peer_id
 ADDRESSES = ("/ip4/192.168.1.2/tcp/7411", "/ip6/fd00::1/tcp/7411")
 
 
+@pytest.mark.slow
 async def test_members_discover_each_other_without_configuration() -> None:
     started_at = trio.current_time()
     async with open_libp2p_node(1, MDNS_SETTINGS) as local, open_libp2p_node(2, MDNS_SETTINGS) as remote:
@@ -32,6 +33,7 @@ async def test_members_discover_each_other_without_configuration() -> None:
         await local.wait_until(lambda: local.get_stimuli(HandshakeCompleted) == [HandshakeCompleted(remote.peer)])
 
 
+@pytest.mark.slow
 async def test_peers_of_another_coterie_are_ignored() -> None:
     async with open_libp2p_node(1, MDNS_SETTINGS) as local:
         local.non_members.add(make_node_key(2).peer_id)
@@ -44,12 +46,14 @@ async def test_peers_of_another_coterie_are_ignored() -> None:
                 assert neighbor.libp2p.counters().dials == 0
 
 
+@pytest.mark.slow
 async def test_member_with_only_an_older_alias_is_discovered() -> None:
     by_key = replace(MDNS_SETTINGS, aliases=Aliases(("new",), ("new",)))
     async with open_libp2p_node(1, by_key) as local, open_libp2p_node(2, MDNS_SETTINGS) as sleeper:
         await wait_until_connected(sleeper, local)
 
 
+@pytest.mark.slow
 async def test_shutdown_is_prompt() -> None:
     async with open_libp2p_node(1, MDNS_SETTINGS):
         started_at = trio.current_time()

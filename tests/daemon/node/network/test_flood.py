@@ -18,6 +18,7 @@ pytestmark = pytest.mark.libp2p
 FLOODER = Path(__file__).resolve().parents[3] / "support" / "flooder.py"
 
 
+@pytest.mark.slow
 async def test_flood_neither_blocks_sync_nor_leaks_connections() -> None:
     # Data from a disconnected non-member is drained until this timeout.
     settings = replace(SETTINGS, untrusted_s_max=5.0)

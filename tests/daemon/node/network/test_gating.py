@@ -64,6 +64,7 @@ async def test_unlisted_protocol_cannot_be_registered() -> None:
             get_host(node).set_stream_handler("/coterie/back-door/1", None)
 
 
+@pytest.mark.slow
 async def test_identify_hides_coterie_protocols_from_non_members() -> None:
     async with open_libp2p_node(1) as node, open_hostile_peer(2) as visitor:
         to_member = await request_identify(visitor, node)
@@ -78,6 +79,7 @@ async def test_identify_hides_coterie_protocols_from_non_members() -> None:
 HOP, BITSWAP = "/libp2p/circuit/relay/0.2.0/hop", "/ipfs/bitswap/1.2.0"
 
 
+@pytest.mark.slow
 async def test_identify_lists_only_protocols_that_the_requester_may_use() -> None:
     """Otherwise every public node would send relay requests and wantlists."""
     async with open_hostile_peer(2) as non_member, open_hostile_peer(3) as reader:

@@ -12,7 +12,7 @@ from coterie_protocols.stimuli import GossipReceived
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Announcement, hash_connected_members
 
-pytestmark = pytest.mark.libp2p
+pytestmark = [pytest.mark.slow, pytest.mark.libp2p]
 
 
 def make_heartbeat(*members: Libp2pNode) -> bytes:

@@ -96,6 +96,7 @@ def make_publication(
     return rpc_pb2.RPC(publish=[publication])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_garbage_on_any_protocol_is_tolerated(harness: Harness, protocol: str) -> None:
     for garbage in (
@@ -110,6 +111,7 @@ async def test_garbage_on_any_protocol_is_tolerated(harness: Harness, protocol: 
     await harness.assert_still_works()
 
 
+@pytest.mark.slow
 async def test_malformed_publications_are_dropped(harness: Harness) -> None:
     valid_author = ID.from_base58(harness.hostile.peer).to_bytes()
     for rpc in (
@@ -128,6 +130,7 @@ async def test_malformed_publications_are_dropped(harness: Harness) -> None:
     assert harness.victim.get_stimuli(GossipReceived)[:-1] == []
 
 
+@pytest.mark.slow
 async def test_publication_from_a_removed_member_is_dropped(harness: Harness) -> None:
     harness.victim.non_members.add(harness.hostile.peer)
     rpc = make_publication(ID.from_base58(harness.hostile.peer).to_bytes())
@@ -142,6 +145,7 @@ async def test_oversized_frame_closes_the_connection(harness: Harness) -> None:
     await harness.assert_still_works()
 
 
+@pytest.mark.slow
 async def test_maximum_size_frame_is_delivered_and_partial_frame_is_not(harness: Harness) -> None:
     longest = bytes(128 * 1024)
     await harness.hostile.send_raw(
@@ -151,12 +155,14 @@ async def test_maximum_size_frame_is_delivered_and_partial_frame_is_not(harness:
     await harness.assert_still_works()
 
 
+@pytest.mark.slow
 async def test_oversized_request_is_not_served(harness: Harness) -> None:
     await harness.hostile.send_raw(harness.victim, FETCH_PROTOCOL, encode_frame(bytes(5000)))
     await poll_until(lambda: harness.victim.libp2p.counters().dropped.get("broken request") == 1)
     await harness.assert_still_works()
 
 
+@pytest.mark.slow
 async def test_fault_counter_keys_contain_no_remote_input(harness: Harness) -> None:
     """A peer could otherwise create an unbounded number of counter keys."""
     for length in (100, 101, 102):
@@ -171,6 +177,7 @@ async def test_repeated_faults_close_the_connection(harness: Harness) -> None:
     await harness.assert_still_works()
 
 
+@pytest.mark.slow
 async def test_streams_beyond_the_limit_are_reset(harness: Harness) -> None:
     connection = await harness.hostile.dial(harness.victim)
     with trio.fail_after(DEADLINE_S):
@@ -180,6 +187,7 @@ async def test_streams_beyond_the_limit_are_reset(harness: Harness) -> None:
     await harness.assert_still_works()
 
 
+@pytest.mark.slow
 async def test_flow_control_violation_closes_the_connection(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     harness.victim.delivery_enabled = trio.Event()  # Stop reading.
     connection = await harness.hostile.dial(harness.victim)
@@ -222,6 +230,7 @@ async def fill(stream: "INetStream") -> None:
         await stream.write(bytes(1_000_000))
 
 
+@pytest.mark.slow
 async def test_sequential_connections_are_all_accepted() -> None:
     # py-libp2p takes 0.2 s to clean up a closed connection, so several are always pending.
     settings = replace(SETTINGS, connections_max=128, handshake_burst_max=10_000.0, untrusted_cpu_share=1.0)
@@ -246,6 +255,7 @@ async def test_disconnected_peer_is_removed_from_the_peerstore() -> None:
         await poll_until(lambda: friend_id not in peer_data)
 
 
+@pytest.mark.slow
 async def test_connections_per_peer_are_limited() -> None:
     async with (
         open_libp2p_node(1, replace(SETTINGS, connections_per_peer_max=2)) as node,
@@ -257,6 +267,7 @@ async def test_connections_per_peer_are_limited() -> None:
         assert node.libp2p.counters().connections == 2
 
 
+@pytest.mark.slow
 async def test_non_members_cannot_exhaust_member_connections() -> None:
     settings = replace(SETTINGS, untrusted_connections_max=2)
     async with open_libp2p_node(1, settings) as node, open_libp2p_node(2) as friend, open_hostile_peer(3) as crowd:
@@ -294,6 +305,7 @@ async def test_invalid_handshake_is_rejected() -> None:
         await victim.wait_until(lambda: victim.get_frames() == [b"still there?"])
 
 
+@pytest.mark.slow
 async def test_unresponsive_peer_is_disconnected() -> None:
     settings = replace(SETTINGS, watchdog_interval_s=0.3, ping_timeout_s=0.2)
     async with open_libp2p_node(1, settings) as victim, open_hostile_peer(2) as frozen:
@@ -304,6 +316,7 @@ async def test_unresponsive_peer_is_disconnected() -> None:
         assert victim.libp2p.counters().dropped["silent peer"] == 1
 
 
+@pytest.mark.slow
 async def test_idle_peer_that_responds_to_pings_stays_connected(monkeypatch: pytest.MonkeyPatch) -> None:
     ping, ping_results = YamuxConnection.ping, list[bool]()
 

@@ -42,6 +42,7 @@ def make_settings(url: str) -> Any:
     return replace(SETTINGS, proxy=read_proxy({"HTTPS_PROXY": url}), proxy_delay_s=0.0, dns_server="127.0.0.1:9")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["", "/ws"])
 async def test_member_is_reached_through_the_proxy(server: tuple[ConnectProxy, int], suffix: str) -> None:
     proxy, port = server

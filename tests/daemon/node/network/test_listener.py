@@ -47,6 +47,7 @@ async def test_connect_and_reset_does_not_affect_other_peers(address: str) -> No
         await connect(node, member)
 
 
+@pytest.mark.slow
 async def test_stalled_handshakes_are_evicted_for_new_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listening, "HANDSHAKES_MAX", 4)
     async with open_libp2p_node(1) as node, open_libp2p_node(2) as member, AsyncExitStack() as silent:
@@ -58,6 +59,7 @@ async def test_stalled_handshakes_are_evicted_for_new_connections(monkeypatch: p
         assert node.libp2p.counters().dropped["slow handshake"] >= 4
 
 
+@pytest.mark.slow
 async def test_connections_are_rate_limited_per_host() -> None:
     settings = replace(SETTINGS, handshake_burst_max=3.0, handshakes_per_s_max=2.0)
     async with open_libp2p_node(1, settings) as node, open_libp2p_node(2) as member:

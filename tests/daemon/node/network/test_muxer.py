@@ -95,6 +95,7 @@ async def test_concurrent_pings_all_succeed(nested: NestedConnections) -> None:
         nursery.start_soon(ping)
 
 
+@pytest.mark.slow
 async def test_rtt_is_right_if_the_response_arrives_before_the_write_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     write_frame = YamuxConnection._write_frame
 
@@ -136,6 +137,7 @@ async def test_aborting_the_inner_connection_keeps_the_outer_one(nested: NestedC
     await nested.node.wait_until(lambda: nested.node.get_frames() == [b"still here"])
 
 
+@pytest.mark.slow
 async def test_unresponsive_inner_connection_is_detected(nested: NestedConnections) -> None:
     async with cast(Any, nested.inner.muxed_conn)._write_lock:  # Blocks all writes.
         await poll_until(lambda: nested.node.libp2p.counters().dropped.get("silent peer") == 1)

@@ -59,6 +59,7 @@ async def test_resume_from_suspend_triggers_one_refresh(autojump_clock: MockCloc
     assert monitor.refresh_count == 1
 
 
+@pytest.mark.slow
 @pytest.mark.libp2p
 async def test_refresh_reconnects_only_unresponsive_peers() -> None:
     async def no_answer(_: float) -> bool:

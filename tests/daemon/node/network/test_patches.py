@@ -85,6 +85,7 @@ def test_unchecked_patch_is_detected(source):
     assert len(find_unchecked_patches(ast.parse(source), {"faults"})) == 1
 
 
+@pytest.mark.slow
 def test_no_assignment_bypasses_patch(modules):
     own_fields = OTHER_LIBRARIES_SETTINGS.union(*map(collect_fields, modules.values()))
     found = {name: find_unchecked_patches(tree, own_fields) for name, tree in modules.items()}

@@ -9,7 +9,7 @@ from contracts.network_contract import NetworkContract, NodePair
 from contracts.relay_helpers import UNDIALABLE_SETTINGS, connect_to, get_relayed_peers, reserve, speed_up_relaying
 from coterie_protocols.stimuli import PeerConnected
 
-pytestmark = pytest.mark.libp2p
+pytestmark = [pytest.mark.slow, pytest.mark.libp2p]
 
 
 class TestRelayed(NetworkContract):

@@ -36,7 +36,7 @@ from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.stimuli import GossipReceived, PeerDisconnected
 from coterie_protocols.sync.requests import BlobRequest, decode_request_untrusted, encode_request
 
-pytestmark = pytest.mark.libp2p
+pytestmark = [pytest.mark.slow, pytest.mark.libp2p]
 
 MANY_CIRCUITS_SETTINGS = replace(UNDIALABLE_SETTINGS, connections_per_peer_max=SETTINGS.circuits_per_peer_max)
 """For tests in which replaced circuits accumulate."""

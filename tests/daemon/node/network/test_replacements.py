@@ -16,6 +16,7 @@ SIGNATURE = bytes.fromhex(
 )
 
 
+@pytest.mark.slow
 def test_daemon_imports_without_packages_that_need_a_compiler() -> None:
     script = "import sys; sys.modules.update(fastecdsa=None, coincurve=None, miniupnpc=None); import coterie.app.app"
     subprocess.run([sys.executable, "-c", script], check=True)

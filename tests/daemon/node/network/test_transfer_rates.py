@@ -40,6 +40,7 @@ def test_streams_share_a_budget_until_they_close() -> None:
     assert simulate(windows, 5, 1e9, 0.15) == 8 * MIB
 
 
+@pytest.mark.slow
 @pytest.mark.libp2p
 async def test_reader_may_pause_with_a_grown_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(YamuxConnection, "rtt_s", 60.0)
@@ -78,6 +79,7 @@ async def test_window_grows_although_a_ping_was_measured_too_short(monkeypatch: 
         assert link.coterie_transport._windows.extra_bytes > 0
 
 
+@pytest.mark.slow
 @pytest.mark.libp2p
 @pytest.mark.parametrize("limited", ["server", "client"])
 async def test_concurrent_fetches_share_the_rate_limit(limited: str) -> None:

@@ -85,6 +85,7 @@ def test_missing_blob_raises_key_error(blobs: BlobStore) -> None:
             method(compute_file_cid(b"nowhere"))
 
 
+@pytest.mark.slow
 def test_shared_chunks_are_stored_once(blobs: BlobStore) -> None:
     tree = random.Random(1).randbytes(2_000_000)
     versions = [b"ustar".rjust(262, b"\0") + tree + b"%d" % number for number in range(5)]

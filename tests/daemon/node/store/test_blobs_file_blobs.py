@@ -55,6 +55,7 @@ def test_cid_cannot_escape_the_directory(blobs: FileBlobs) -> None:
         blobs.get_path(Cid("../" * 19 + "ab"))
 
 
+@pytest.mark.slow
 def test_a_file_is_put_in_constant_memory(tmp_path: Path) -> None:
     blobs = FileBlobs(tmp_path / "blobs", 10**8)
     big = tmp_path / "big"
@@ -119,6 +120,7 @@ def test_leftovers_of_a_crash_are_removed_at_the_start(blobs: FileBlobs, tmp_pat
     assert list_files(tmp_path / "blobs") == [again.get_path(stored_cid)]
 
 
+@pytest.mark.system
 async def test_full_disk_is_reported_and_loses_nothing(tiny_disk: Path) -> None:
     blobs = FileBlobs(tiny_disk / "blobs", 10**6)
     stored_cid = blobs.put(b"kept")
@@ -133,6 +135,7 @@ async def test_full_disk_is_reported_and_loses_nothing(tiny_disk: Path) -> None:
     assert blobs.get_path(blobs.put(b"small again")).read_bytes() == b"small again"
 
 
+@pytest.mark.system
 def test_blobs_reserve_space_for_the_store(tiny_disk: Path) -> None:
     blobs = FileBlobs(tiny_disk / "blobs", 10**6)
     with pytest.raises(DiskFailed, match="the disk is full"):
@@ -140,6 +143,7 @@ def test_blobs_reserve_space_for_the_store(tiny_disk: Path) -> None:
     (tiny_disk / "store").write_bytes(bytes(4096))
 
 
+@pytest.mark.system
 def test_read_only_disk_is_reported(tiny_disk: Path) -> None:
     blobs = FileBlobs(tiny_disk / "blobs", 10**6)
     stored_cid = blobs.put(b"kept")
@@ -182,6 +186,7 @@ async def test_adopted_file_is_hard_linked(blobs: FileBlobs, tmp_path: Path) -> 
     assert list_files(tmp_path / "blobs") == [blobs.get_path(cid)]
 
 
+@pytest.mark.system
 async def test_a_file_on_another_disk_is_copied(tiny_disk: Path, tmp_path: Path) -> None:
     log = tmp_path / "a.log"
     log.write_bytes(b"a line\n")

@@ -151,11 +151,13 @@ def _run_in_child(scenario: str, directory: Path, *wrapper: str) -> subprocess.C
     )
 
 
+@pytest.mark.slow
 def test_file_size_limit_loses_nothing(tmp_path: Path) -> None:
     result = _run_in_child("limit", tmp_path)
     assert (result.returncode, result.stdout) == (0, "the disk failed; nothing lost; recovered\n"), result.stderr
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("scenario", ["full", "read-only"])
 def test_full_or_read_only_file_system_loses_nothing(tmp_path: Path, scenario: str) -> None:
     run_privileged("unshare", "-m", "true")

@@ -13,11 +13,15 @@ from pathlib import Path
 from random import Random
 from typing import NoReturn
 
+import pytest
+
 from contracts.event_factory import get_cids, make_genesis, make_history, make_next_event, make_signing_key
 from contracts.store_contract import read_stored_events
 from coterie.node.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
+
+pytestmark = pytest.mark.slow
 
 KILLS = 30
 AUTHORS = 3

@@ -178,6 +178,7 @@ def test_only_staging_commits_skip_fsync(tmp_path: Path, monkeypatch: pytest.Mon
         assert modes() == ["FULL", "NORMAL", "FULL"]
 
 
+@pytest.mark.slow
 def test_legacy_file_is_vacuumed_on_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, events = tmp_path / "coterie.db", make_history(3_000, authors=1)
     with closing(sqlite3.connect(path)) as connection:
@@ -206,6 +207,7 @@ def test_pruning_stops_after_log_replacement(store: SqliteStore) -> None:
     assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
+@pytest.mark.slow
 def test_events_are_stored_compressed(tmp_path: Path) -> None:
     with closing(SqliteStore(tmp_path / "coterie.db")) as store:
         store.append(make_history(3_000))
@@ -235,6 +237,7 @@ def _select_closed_subset(events: list[Event], excluded: set[int]) -> list[Event
     return subset
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(_histories())
 def test_missing_agrees_with_the_model(
@@ -255,6 +258,7 @@ def test_missing_agrees_with_the_model(
     store.close()
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(_histories(), st.booleans())
 def test_two_stores_converge_after_three_alternating_pulls(

@@ -148,6 +148,7 @@ def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness
         blobs.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", ["downloaded", "submitted here", "compressed before a restart"])
 async def test_second_commit_transfers_only_the_changes(harness: Harness, earlier: str) -> None:
     if earlier == "downloaded":
@@ -159,6 +160,7 @@ async def test_second_commit_transfers_only_the_changes(harness: Harness, earlie
     assert await harness.fetch(NEW) < HEAD_BYTES + len(NEW) / 20
 
 
+@pytest.mark.slow
 async def test_many_changes_take_several_requests(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blob_download, "RANGES_MAX", 2)
     await harness.fetch(OLD)
@@ -174,6 +176,7 @@ async def test_each_byte_of_another_blob_is_sent_once(harness: Harness, size: in
     assert size >= HEAD_BYTES or harness.network.fetches == [FIRST]
 
 
+@pytest.mark.slow
 async def test_damaged_earlier_tree_is_not_used(harness: Harness) -> None:
     await harness.fetch(OLD)
     with harness.blobs.get_path(harness.publish(OLD)).open("r+b") as file:
@@ -182,6 +185,7 @@ async def test_damaged_earlier_tree_is_not_used(harness: Harness) -> None:
     assert await harness.fetch(NEW) < len(NEW) * 0.6
 
 
+@pytest.mark.slow
 async def test_wrong_chunk_list_leads_to_a_whole_download(harness: Harness) -> None:
     def reverse_list(request: object, data: bytes) -> bytes:
         is_list = isinstance(request, ChunkListRequest)
@@ -200,6 +204,7 @@ async def test_download_continues_from_another_member(harness: Harness, data: by
     assert harness.second.sent_bytes > MIB
 
 
+@pytest.mark.slow
 async def test_download_continues_after_a_restart(harness: Harness) -> None:
     cid = await harness.interrupt(NEW)
     harness.restart()
@@ -208,6 +213,7 @@ async def test_download_continues_after_a_restart(harness: Harness) -> None:
     assert missing_bytes <= await harness.fetch(NEW) < len(NEW) - 1.9 * MIB
 
 
+@pytest.mark.slow
 async def test_damaged_partial_file_is_replaced(harness: Harness) -> None:
     await harness.interrupt(NEW)
     (partial,) = (harness.directory / "incoming").iterdir()
@@ -220,6 +226,7 @@ async def test_wrong_start_from_one_member_does_not_disqualify_another(harness: 
     await harness.fetch(FILES["pack"])
 
 
+@pytest.mark.slow
 async def test_few_partial_files_are_retained(harness: Harness) -> None:
     cids = [await harness.interrupt(bytes([number]) + NEW) for number in range(RETAINED_FILES_MAX + 1)]
     assert sum(harness.blobs.get_partial_size(cid) >= RETAINED_BYTES_MIN for cid in cids) == RETAINED_FILES_MAX
@@ -229,6 +236,7 @@ async def test_few_partial_files_are_retained(harness: Harness) -> None:
     assert not os.listdir(harness.directory / "incoming")
 
 
+@pytest.mark.slow
 async def test_missing_bytes_exclude_the_stored_chunks(harness: Harness) -> None:
     await harness.fetch(OLD)
     cid, estimates = harness.publish(NEW), list[int | None]()
@@ -245,6 +253,7 @@ async def test_missing_bytes_exclude_the_stored_chunks(harness: Harness) -> None
     assert harness.fetcher.estimate_missing_bytes(cid) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_warm", [False, True])
 async def test_nearby_member_is_awaited_only_for_a_large_download(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, is_warm: bool

@@ -434,6 +434,7 @@ def test_prunes_a_coterie_with_hundreds_of_members(crowd: EventBuilder) -> None:
     assert late.replica.state.digest() == sender.replica.state.digest() == slow.replica.state.digest()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_older_release_blocks_a_multipart_checkpoint(crowd: EventBuilder) -> None:
     stage = ReplicaHarness(crowd, 1)

@@ -2,6 +2,7 @@
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -33,6 +34,7 @@ def loaded(observer: Observer) -> int:
     return sum(run.is_loaded for run in observer.state.runs)
 
 
+@pytest.mark.slow
 @given(moves, st.integers(0, 2**32))
 def test_eviction_is_transparent(moves: list[Move], seed: int) -> None:
     history = History(moves)
@@ -42,6 +44,7 @@ def test_eviction_is_transparent(moves: list[Move], seed: int) -> None:
     assert few_loaded.look() == all_loaded.look()
 
 
+@pytest.mark.slow
 def test_eviction_is_transparent_in_a_long_history() -> None:
     history = History(random_moves(3, 600))
     all_loaded, few_loaded = (Observer(history.pen.coterie, loaded_max=count) for count in (10_000, 0))

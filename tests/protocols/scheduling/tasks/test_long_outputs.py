@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,6 +19,7 @@ LONG = "ä" * 900_000
 SIZES = st.lists(st.sampled_from([0, 1, 300, 5_000, OUTPUT_CHARS_MAX, OUTPUT_CHARS_MAX + 1]), max_size=OUTPUTS_MAX)
 
 
+@pytest.mark.slow
 @given(SIZES, st.sampled_from("xä日"))
 def test_inline_outputs_always_fit_into_an_op(sizes: list[int], letter: str) -> None:
     outputs = {f"output-{number}": letter * size for number, size in enumerate(sizes)}

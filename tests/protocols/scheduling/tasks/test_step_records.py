@@ -29,6 +29,7 @@ STEPS = st.builds(
 JOBS = st.lists(st.builds(JobSteps, st.text(), st.lists(STEPS, max_size=3).map(tuple)), max_size=3).map(tuple)
 
 
+@pytest.mark.slow
 @given(JOBS)
 def test_records_round_trip(jobs: tuple[JobSteps, ...]) -> None:
     assert decode_steps_untrusted(encode_steps(jobs)) == jobs

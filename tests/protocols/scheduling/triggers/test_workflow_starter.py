@@ -469,6 +469,7 @@ def test_stored_lead_counts_until_a_trusted_reading_or_for_a_day() -> None:
     assert clocks.compute_lead_ms(T0, READING_AGE_S_MAX, lambda _: False) == 0
 
 
+@pytest.mark.slow
 def test_a_backlog_is_cancelled_in_events_that_members_can_decode() -> None:
     stage = make_harness(register())
     for _ in range(70):

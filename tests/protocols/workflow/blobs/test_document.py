@@ -159,6 +159,7 @@ PLANS = st.builds(
 OBJECTS = st.dictionaries(NAMES, JSON, max_size=2)
 
 
+@pytest.mark.slow
 @given(
     st.builds(
         Submission,

@@ -96,6 +96,7 @@ MATRICES = st.dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(MATRICES)
 def test_any_matrix_expands_within_its_limit_or_is_a_problem(matrix: Any) -> None:
     try:

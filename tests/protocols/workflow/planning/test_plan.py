@@ -295,6 +295,7 @@ def test_a_job_whose_matrix_excludes_all_runs_once_without_it() -> None:
     assert "excludes all" in planned.warnings[0].message
 
 
+@pytest.mark.slow
 def test_matrix_expansion_time_is_bounded() -> None:
     items = ", ".join(["{a: 0}"] * 20_000)
     vectors = ", ".join(f"{name}: {list(range(16))}" for name in "abcd")
@@ -316,6 +317,7 @@ def test_rejects_a_file_that_is_not_a_workflow(source: str | bytes) -> None:
     assert caught.value.exit_code == 65
 
 
+@pytest.mark.slow
 def test_planning_a_chain_of_jobs_is_linear() -> None:
     def plan_chain(count: int):
         step = "{run: 'echo ${{ github.sha }}'}"
@@ -326,6 +328,7 @@ def test_planning_a_chain_of_jobs_is_linear() -> None:
     assert has_linear_line_count(plan_chain, base_size=50)
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.sampled_from("abcdef"),

@@ -118,6 +118,7 @@ SELECTIONS = st.sampled_from([{}, {}, {"shard": ("1",)}, {"shard": ("2", "3")}])
 FATES = st.sampled_from(["passes", "passes", "fails", "is lost", "passes on an older release"])
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.data())
 def test_every_file_runs_in_a_shard_that_passed(data: st.DataObject) -> None:

@@ -333,6 +333,7 @@ async def test_anonymous_fetches_use_the_users_proxy(hub: Path, tmp_path: Path, 
         assert "two" in await download_action_file(sources, tmp_path / "a", "me/hello@main")
 
 
+@pytest.mark.slow
 async def test_during_an_outage_untrusted_jobs_get_only_public_cache_entries(hub: Path, tmp_path: Path) -> None:
     async with serve_hub(hub, status := {"anonymous": 401}) as web:
         sources = ActionSources(url=web.url.replace("://", "://me:pw@"), cache=tmp_path / "cache")

@@ -13,6 +13,7 @@ from daemon.actions.runner.actions.test_action_sources import serve_hub
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trust", ["variable", "setting", "none"])
 async def test_an_action_is_fetched_over_https_from_a_trusted_server(hub: Path, tmp_path: Path, monkeypatch, trust):
     authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

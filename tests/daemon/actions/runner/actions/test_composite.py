@@ -181,12 +181,14 @@ async def test_symlink_or_fifo_is_not_read_as_an_action_file(harness: RunnerHarn
     assert "private" not in harness.log.text
 
 
+@pytest.mark.slow
 async def test_step_timeout_stops_the_inner_step(harness: RunnerHarness) -> None:
     inner = {"slow/action.yml": "runs: {using: composite, steps: [{run: sleep 1000, shell: bash}]}"}
     result = await harness.run_with_files(inner, "- uses: ./slow\n  name: Slow\n  timeout-minutes: 0.005")
     assert result.reason == "step 'Slow': The action 'Slow' has timed out after 0.005 minutes."
 
 
+@pytest.mark.slow
 async def test_cancelled_job_runs_inner_always_steps(tmp_path: Path) -> None:
     (tmp_path / "it").mkdir()
     (tmp_path / "it" / "action.yml").write_text(
@@ -212,6 +214,7 @@ runs:
     assert "not this" not in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_running_always_step_survives_job_cancellation(harness: RunnerHarness) -> None:
     steps = "- run: sleep 1.5; echo to its end\n  if: always()\n- run: echo not this"
     result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))

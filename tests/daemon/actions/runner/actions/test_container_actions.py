@@ -51,6 +51,7 @@ def test_pythons_own_library_precedes_that_of_the_system(monkeypatch: pytest.Mon
     assert directories[:2] == ["/opt/lib", "/lib"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", ["host", pytest.param("bwrap", marks=pytest.mark.nightly)])
 async def test_actions_have_the_paths_and_the_user_of_the_container(tmp_path: Path, level: Level) -> None:
     (tmp_path / "secret").write_text("of the machine")

@@ -136,6 +136,7 @@ async def test_a_duplicate_name_explains_the_difference_from_v3(harness: RunnerH
     assert ("v3" in result.reason and "merge-multiple" in result.reason) == is_old
 
 
+@pytest.mark.slow
 async def test_duplicate_name_requires_overwrite(harness: RunnerHarness) -> None:
     upload = "- uses: actions/upload-artifact@v4\n  with: {path: %s}"
     await run_successfully(harness, TREE + upload % "out/a.txt")
@@ -171,6 +172,7 @@ UPLOAD_THREE = "".join(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -220,6 +222,7 @@ async def test_single_artifact_gets_a_subdirectory_up_to_v4(harness: RunnerHarne
     await run_successfully(harness, f"{upload}{download}- run: test -f all/{path}")
 
 
+@pytest.mark.slow
 async def test_downloads_artifacts_of_another_run(harness: RunnerHarness) -> None:
     """This is typical of a workflow triggered by `workflow_run`."""
     await run_successfully(harness, UPLOAD_THREE)
@@ -232,12 +235,14 @@ async def test_downloads_artifacts_of_another_run(harness: RunnerHarness) -> Non
     assert ("artifacts_across_repositories" in reason, "`needs`" in reason) == (True, False)
 
 
+@pytest.mark.slow
 async def test_missing_artifact_error_lists_available_artifacts(harness: RunnerHarness) -> None:
     result = await harness.run_steps(UPLOAD_THREE + "- uses: actions/download-artifact@v4\n  with: {name: bin}")
     assert result.status == "failure"
     assert "Artifact not found for name: bin; the run has bin-a (ID: " in result.reason
 
 
+@pytest.mark.slow
 async def test_merges_artifacts(harness: RunnerHarness) -> None:
     await run_successfully(
         harness,
@@ -278,6 +283,7 @@ async def test_daemon_does_not_follow_a_symlink_swapped_in_by_the_job(harness, t
     assert secret.read_text() == "the daemon's key"
 
 
+@pytest.mark.slow
 async def test_large_artifact_is_streamed(harness: RunnerHarness) -> None:
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     await run_successfully(

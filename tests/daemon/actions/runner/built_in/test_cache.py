@@ -46,6 +46,7 @@ def make_cache_steps(key: str, extra_inputs: str = "", path: str = "~/.store", a
 """
 
 
+@pytest.mark.slow
 async def test_saved_cache_is_restored_by_the_next_run(harness: RunnerHarness) -> None:
     await run_successfully(harness, make_cache_steps("deps-1"))
     assert [cache.key for cache in harness.store.list_caches()] == ["deps-1"]
@@ -65,6 +66,7 @@ async def test_failed_job_saves_no_cache(harness: RunnerHarness) -> None:
     assert list(harness.store.list_caches()) == []
 
 
+@pytest.mark.slow
 async def test_paths_inside_and_outside_of_the_workspace(harness: RunnerHarness) -> None:
     paths = "|\n      a/**/keep\n      !a/no/**\n      ~/tool*\n      ${{ runner.temp }}/t"
     make = "- run: mkdir -p a/b a/no ~/tools && echo k | tee a/b/keep a/no/keep a/b/not ~/tools/x $RUNNER_TEMP/t"
@@ -99,6 +101,7 @@ async def test_save_errors_do_not_fail_the_job(harness: RunnerHarness) -> None:
     assert "cannot contain commas" in harness.log.text
 
 
+@pytest.mark.slow
 async def test_cache_with_a_missing_blob_is_a_miss(harness: RunnerHarness) -> None:
     await run_successfully(harness, make_cache_steps("k-1"))
     await run_successfully(harness, make_cache_steps("k-2"))
@@ -215,6 +218,7 @@ def compress_tar(program: str, *members: tarfile.TarInfo) -> bytes:
     return subprocess.run([program, "-c"], input=data.getvalue(), capture_output=True, check=True).stdout
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("members", "message"),
     [
@@ -251,6 +255,7 @@ async def test_restore_rejects_entries_outside_the_cached_paths(
     assert "first" not in harness.log.text
 
 
+@pytest.mark.slow
 async def test_unusual_file_names_survive_a_round_trip(harness: RunnerHarness) -> None:
     names = r"""'a b' 'c -> d' $'n\nl' 'back\slash' $'\xff' 'ü' 'link to x'"""
     make = f"- run: mkdir store && cd store && touch {names} && ln -s 'a b' 'l -> m' && ln 'a b' hard\n"

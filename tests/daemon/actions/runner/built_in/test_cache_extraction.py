@@ -56,12 +56,14 @@ def test_new_files_are_extracted_during_the_checks(workspace: Path, monkeypatch:
     assert all((workspace / name).read_bytes() == CONTENT for name in NAMES)
 
 
+@pytest.mark.slow
 def test_rejected_archive_leaves_no_files(workspace: Path) -> None:
     with pytest.raises(UserError, match="'outside' is outside the cache's paths"):
         unpack(make_archive(*NAMES, "outside", *NAMES))
     assert not os.listdir(workspace)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("existing", [NAMES[0], NAMES[6]])
 def test_rejected_archive_overwrites_nothing(workspace: Path, existing: str) -> None:
     (workspace / "store").mkdir()

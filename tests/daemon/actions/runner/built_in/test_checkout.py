@@ -14,6 +14,8 @@ from coterie.actions.source.tree import pack_source
 from support.checkout_harness import CheckoutHarness, run_git
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def harness(tmp_path: Path) -> CheckoutHarness:

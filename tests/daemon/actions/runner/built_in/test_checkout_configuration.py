@@ -10,6 +10,8 @@ from coterie.actions.runner.job_helpers.git.git_program import Git
 from coterie_protocols.errors import UserError
 from support.checkout_harness import CheckoutHarness, run_git
 
+pytestmark = pytest.mark.slow
+
 CHECKOUT = "- uses: actions/checkout@v5\n"
 IS_UNCHANGED = "- run: printf '3\\n' | cmp - file && test -L link && test ! -e $RUNNER_TEMP/hooked\n"
 

@@ -70,6 +70,7 @@ async def check_out_after_a_later_push(directory: Path, event: str, inputs: str,
     return harness.log.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("event", "inputs", "branch"),
     [
@@ -92,6 +93,7 @@ async def test_a_forks_ref_gives_the_approved_commit_after_a_later_push(
     assert "commit=2 later=." in await check_out_after_a_later_push(tmp_path, event, inputs, branch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("inputs", "branch"),
     [

@@ -16,6 +16,8 @@ from support.fake_forge.scale_set import FakeScaleSet
 from support.fake_forge.scale_set_server import serve_fake_scale_set
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
+pytestmark = pytest.mark.slow
+
 
 def make_harness(tmp_path: Path, program: Path | None) -> RunnerHarness:
     visible_paths = (program,) if program else ()

@@ -86,6 +86,7 @@ def test_rejects_invalid_ranges(range_: str) -> None:
         is_in_range(Version((3, 11, 7)), range_)
 
 
+@pytest.mark.slow
 async def test_job_gets_its_own_python_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", f"/usr/bin:/bin:{sys.base_prefix}/bin")
     harness = RunnerHarness(tmp_path)
@@ -109,6 +110,7 @@ async def test_job_gets_its_own_python_installation(tmp_path: Path, monkeypatch:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_pip_version_matches_that_of_coterie(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     steps = "- uses: actions/setup-python@v6\n- run: pip --version"
@@ -169,6 +171,7 @@ def install_fake_uv(directory: Path, monkeypatch: pytest.MonkeyPatch, install: s
     monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("inputs", "build"),
     [
@@ -191,6 +194,7 @@ async def test_asks_uv_for_the_matching_build(
     assert (tmp_path / "asked").read_text().strip().removesuffix("-linux-x86_64-gnu") == build
 
 
+@pytest.mark.slow
 async def test_a_python_is_downloaded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     install = (
         f'mkdir -p "$UV_PYTHON_INSTALL_DIR/it/bin"; ln -s {sys.executable} "$UV_PYTHON_INSTALL_DIR/it/bin/python3.98"'
@@ -207,6 +211,7 @@ async def test_a_python_is_downloaded_once(tmp_path: Path, monkeypatch: pytest.M
     assert len((tmp_path / "asked").read_text().splitlines()) == 1
 
 
+@pytest.mark.slow
 async def test_user_site_is_visible_and_system_site_is_not(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     steps = f"""
@@ -227,6 +232,7 @@ async def test_user_site_is_visible_and_system_site_is_not(tmp_path: Path) -> No
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_a_directory_that_landlock_denies_is_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "home/.local/bin").mkdir(parents=True)
     monkeypatch.setenv("HOME", str(tmp_path / "home"))

@@ -154,6 +154,7 @@ async def test_a_version_file_outside_the_workspace_is_not_read(tmp_path: Path, 
     assert "secret-of-the-daemon" not in harness.log.text
 
 
+@pytest.mark.slow
 async def test_uv_finds_local_pythons(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
     monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin:{sys.base_prefix}/bin")
@@ -172,6 +173,7 @@ async def test_uv_finds_local_pythons(tmp_path: Path, monkeypatch: pytest.Monkey
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_setup_python", [False, True])
 async def test_uv_sees_pythons_at_their_real_location(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_setup_python: bool
@@ -210,6 +212,7 @@ esac
     monkeypatch.setenv("PATH", f"{directory}:/usr/bin:/bin")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "options"), [("0.8.23", "--ci"), ("0.10.0", "--ci --force")])
 async def test_uv_prunes_without_waiting_for_other_processes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, options: str
@@ -221,6 +224,7 @@ async def test_uv_prunes_without_waiting_for_other_processes(
     assert f"called with [cache prune {options}]" in harness.log.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ref", "python", "is_active"),
     [
@@ -251,6 +255,7 @@ def test_a_crash_of_node_is_reported_with_its_exception() -> None:
         run_checked("sh", "-c", 'echo "$0" >&2; exit 1', output)
 
 
+@pytest.mark.slow
 async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     steps = """
@@ -270,6 +275,7 @@ async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_npm_can_replace_itself(tmp_path: Path) -> None:
     steps = """
 - uses: actions/setup-node@v4
@@ -286,6 +292,7 @@ async def test_npm_can_replace_itself(tmp_path: Path) -> None:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_npm_cache_is_restored_in_the_next_run(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     files = {"package-lock.json": "{}", ".npmrc": "cache=~/moved"}
@@ -302,6 +309,7 @@ async def test_npm_cache_is_restored_in_the_next_run(tmp_path: Path) -> None:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.slow
 async def test_cache_requires_a_lock_file(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     result = await harness.run_with_files({"a": ""}, "- {uses: actions/setup-node@v4, with: {cache: npm}}")

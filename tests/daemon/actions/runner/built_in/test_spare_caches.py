@@ -68,6 +68,7 @@ async def compare(harness: SpareHarness, steps: str, job: str = "") -> bool:
     return used_spare(warm)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["bwrap", pytest.param("landlock", marks=pytest.mark.nightly)])
 async def test_spare_cache_equals_an_extraction_and_is_used_once(tmp_path: Path, level: Level) -> None:
     harness = SpareHarness(tmp_path, level)
@@ -76,6 +77,7 @@ async def test_spare_cache_equals_an_extraction_and_is_used_once(tmp_path: Path,
     assert await compare(harness, EXISTING + RESTORE + REPORT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "before",
     [
@@ -179,6 +181,7 @@ async def test_reports_in_a_spare_cache_are_not_the_jobs_own(tmp_path: Path) -> 
     assert harness.count_passed_tests() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", ["true", pytest.param("chmod g+s .", marks=pytest.mark.nightly)])
 async def test_result_reuse_learns_of_every_spare_cache_that_a_job_gets(
     harness: SpareHarness, monkeypatch: pytest.MonkeyPatch, before: str
@@ -217,6 +220,7 @@ async def test_spare_whose_size_cannot_be_measured_is_not_kept(tmp_path: Path) -
     assert not harness.list_directories()
 
 
+@pytest.mark.slow
 async def test_jobs_cannot_see_or_change_a_spare(harness: SpareHarness, tmp_path: Path) -> None:
     await harness.preparer.prepare_all()
     [directory] = harness.list_directories()
@@ -268,6 +272,7 @@ async def test_new_cache_replaces_the_spare_of_the_one_that_the_job_restored(har
     assert used_spare(await harness.run_job(RESTORE.replace("key: k", "key: k2")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interruption", ["job", pytest.param("pause", marks=pytest.mark.nightly)])
 async def test_preparation_stops_for_a_job_or_a_pause(
     harness: SpareHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interruption: str

@@ -17,6 +17,8 @@ from support.checkout_harness import run_git
 from support.container_engine import IMAGE, require_container_engine
 from support.spare_harness import SpareHarness, select_report, used_spare
 
+pytestmark = pytest.mark.slow
+
 FIRST = r"""
 git init -q -b main; git remote add origin https://example.invalid/me/it
 mkdir -p kept/deep gone/deep to-file

@@ -138,6 +138,7 @@ def test_reports_unavailable_versions(mirror: Mirror, tmp_path: Path, kind: str,
         select(tmp_path, kind, request_)
 
 
+@pytest.mark.slow
 def test_rejects_a_download_with_the_wrong_checksum(mirror: Mirror, tmp_path: Path) -> None:
     mirror.add_archive("/jdk.tar.gz", "javac", "echo javac 99.0.2 tampered")
     with pytest.raises(UserError, match="does not match its published checksum"):
@@ -175,6 +176,7 @@ def test_the_npm_registry_needs_no_npm(mirror: Mirror, tmp_path: Path, monkeypat
         tool_setup.install("node", str(tmp_path), str(tmp_path / "other"), {"image": ""}, "98.2.0")
 
 
+@pytest.mark.slow
 async def test_missing_tools_are_downloaded_once(mirror: Mirror, tmp_path: Path) -> None:
     mirrors = read_package_mirrors(os.environ, tmp_path)
     harness = RunnerHarness(tmp_path, RunnerSettings(env=filter_environment({}), mirrors=mirrors, grace=SHORT_GRACE))
@@ -196,6 +198,7 @@ async def test_missing_tools_are_downloaded_once(mirror: Mirror, tmp_path: Path)
     assert not mirror.requests
 
 
+@pytest.mark.slow
 async def test_an_action_gets_the_node_that_it_declares(mirror, tmp_path, monkeypatch) -> None:
     name = f"node-v24.99.0-linux-{get_architecture()}.tar.gz"
     checksum = mirror.add_archive(f"/node/v24.99.0/{name}", "node", "echo v24.99.0")

@@ -23,6 +23,8 @@ from coterie_protocols.stimuli import TaskResult
 from support.container_engine import IMAGE, require_container_engine
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
+pytestmark = pytest.mark.system
+
 TIMEOUT_S = 60
 
 

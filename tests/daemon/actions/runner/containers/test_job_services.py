@@ -165,6 +165,7 @@ sudo -u postgres psql -At -c 'SHOW data_directory'
     assert list_postgresql_files() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_overlays", [True, False])
 async def test_the_password_database_agrees_with_home_and_scratch_directories_are_private(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_overlays: bool

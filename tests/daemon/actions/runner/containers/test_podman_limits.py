@@ -43,6 +43,7 @@ def find_violations(source: str) -> Iterator[int]:
                 yield node.lineno
 
 
+@pytest.mark.slow
 def test_no_other_module_compares_or_names_a_version() -> None:
     files = set(Path(coterie.__path__[0]).rglob("*.py")) - {Path(podman_limits.__file__)}
     violations = [f"{file}:{line}" for file in sorted(files) for line in find_violations(file.read_text())]

@@ -17,6 +17,7 @@ from support.git_repository import WorkTree
 from support.runner_harness import make_single_job_workflow
 
 
+@pytest.mark.slow
 async def test_retry_copies_only_what_the_user_changed(tmp_path: Path) -> None:
     steps = """
 - {uses: actions/checkout@v4, with: {path: app}}
@@ -42,6 +43,7 @@ async def test_retry_copies_only_what_the_user_changed(tmp_path: Path) -> None:
     assert harness.statuses == {"it": "success"}
 
 
+@pytest.mark.slow
 async def test_changes_are_not_written_through_a_symlink(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()

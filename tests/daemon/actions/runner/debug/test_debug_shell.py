@@ -64,6 +64,7 @@ async def use_shell(client: DebugClient) -> None:
         assert await wait_for_shell_exit(channel) == Exited(0, "skip")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["auto", *mark_nightly(["landlock", "host"])])
 async def test_shell_has_the_environment_of_the_step_and_job_control(tmp_path: Path, level: Level) -> None:
     async with debug_workflow(tmp_path, WORKFLOW, level=level) as harness:
@@ -133,6 +134,7 @@ async def test_command_has_separate_streams_and_an_exit_code(tmp_path: Path) -> 
     assert "printf $TOKEN # ***" in str(harness.admitted), "the audit log gets the masked command"
 
 
+@pytest.mark.slow
 async def test_command_stops_when_its_client_leaves(tmp_path: Path) -> None:
     workflow = make_single_job_workflow("- {run: 'true', working-directory: missing}")
     async with debug_workflow(tmp_path, workflow) as harness:

@@ -63,6 +63,7 @@ async def test_tolerated_failures_and_those_after_an_accepted_one_do_not_pause(t
     assert "cleanup" in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_composite_action_pauses_at_its_inner_step(tmp_path: Path) -> None:
     action = """
 runs:
@@ -142,6 +143,7 @@ async def test_failed_job_does_not_cancel_a_paused_job_of_its_matrix(tmp_path: P
     assert sorted(harness.statuses.values()) == ["failure", "success"]
 
 
+@pytest.mark.slow
 async def test_touched_run_saves_no_cache(tmp_path: Path) -> None:
     save = "- {uses: actions/cache/save@v4, with: {path: file, key: %s}}\n"
     steps = f"- run: touch file\n{save % 'before'}- run: exit 1\n{save % 'after'}"

@@ -155,6 +155,7 @@ LINES = st.builds(
 )
 
 
+@pytest.mark.system
 @settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(
     lines=st.lists(LINES, min_size=1, max_size=4),
@@ -187,6 +188,7 @@ def test_many_stars_do_not_cause_catastrophic_backtracking(pattern: str) -> None
     assert not patterns.matches("/w/" + "a/" * 200 + "c")
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.text(st.sampled_from("ab*?"), min_size=1, max_size=8), st.text("ab", min_size=1, max_size=8))
 def test_wildcards_agree_with_an_equivalent_regex(pattern: str, name: str) -> None:

@@ -88,6 +88,7 @@ def test_reports_an_unreadable_file(tree: Path) -> None:
         hash_files(tree, ("dangling",))
 
 
+@pytest.mark.slow
 async def test_hash_files_works_in_a_job(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     digest = hashlib.sha256(hashlib.sha256(b"x").digest()).hexdigest()

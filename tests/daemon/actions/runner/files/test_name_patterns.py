@@ -44,6 +44,7 @@ console.log(JSON.stringify(patterns.map(pattern => names.filter(name => minimatc
 """
 
 
+@pytest.mark.system
 @settings(max_examples=12)
 @given(patterns=st.lists(PATTERNS, min_size=20, max_size=60))
 def test_matches_agree_with_minimatch(patterns: list[str]) -> None:

@@ -81,6 +81,7 @@ def registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, engine: Engine) ->
         thread.join()
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("steps", "job", "level", "is_allowed", "is_fork", "users"),
     [

@@ -89,6 +89,7 @@ del sys.argv[0]
     return subprocess.run(command, capture_output=True, text=True, env=env, check=False)
 
 
+@pytest.mark.slow
 def test_unprivileged_install_succeeds_only_for_installed_packages(tmp_path: Path) -> None:
     for packages in (["here"], ["here", "provided", "other"]):
         assert run_unprivileged(tmp_path, "apt-get", "install", "-y", *packages).returncode == 0
@@ -121,12 +122,14 @@ def test_unprivileged_sudo_runs_the_command_and_explains_failures(tmp_path: Path
     assert line.startswith("sudo sh: jobs do not have root privileges on this machine; run the job in a `container`")
 
 
+@pytest.mark.system
 def test_sudo_sets_its_usual_variables(tmp_path: Path) -> None:
     script = "echo $SUDO_USER $SUDO_UID $SUDO_GID $USER $LOGNAME ${SUDO_COMMAND%% *}"
     output = run_unprivileged(tmp_path, "sudo", "LOGNAME=given", "sh", "-c", script).stdout
     assert output.split() == ["nobody", str(os.getuid()), str(os.getgid()), "root", "given", "sh"]
 
 
+@pytest.mark.slow
 async def test_runner_names_the_user_of_a_sandboxed_job(tmp_path: Path) -> None:
     settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=IsolationSettings("bwrap"))
     harness = RunnerHarness(tmp_path, settings)
@@ -238,6 +241,7 @@ async def test_locale_and_time_zone_default_to_those_of_github(tmp_path: Path) -
     assert {"00 UTC", "C.UTF-8", "09 JST"} <= set(harness.log.lines)
 
 
+@pytest.mark.system
 def test_apt_becomes_root_even_if_the_user_seems_to_own_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A job owns the files that it has upgraded, and all of root's files seem to belong to `nobody`."""
     user, calls = os.geteuid() or NOBODY, list[str]()

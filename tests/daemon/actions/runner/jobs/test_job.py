@@ -253,6 +253,7 @@ async def test_job_timeout_cancels_the_job_and_runs_cleanup(harness: RunnerHarne
     assert "never" not in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_cleanup_after_a_timeout_is_bounded(tmp_path: Path) -> None:
     limits = JobLimits(job_minutes=0.005, cancelled_s=0.3)
     harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, limits=limits))
@@ -382,6 +383,7 @@ async def test_masked_values_never_reach_the_log(harness: RunnerHarness) -> None
     assert record.steps[-1].annotations == (Annotation("warning", "Skip output 'leak' since it may contain secret."),)
 
 
+@pytest.mark.slow
 async def test_supports_outputs_up_to_the_github_limit(harness: RunnerHarness) -> None:
     job = "outputs: {big: '${{ steps.s.outputs.big }}'}"
     steps = "- id: s\n  run: echo big=$(head -c 1000000 /dev/zero | tr '\\0' x) >>$GITHUB_OUTPUT"

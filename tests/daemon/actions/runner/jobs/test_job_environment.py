@@ -31,6 +31,7 @@ def make_harness(directory: Path, level: Level) -> RunnerHarness:
     return RunnerHarness(directory, replace(SETTINGS, isolation=isolation))
 
 
+@pytest.mark.slow
 async def test_paths_are_those_of_github(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "bwrap")
     matcher = (
@@ -55,6 +56,7 @@ async def test_paths_are_those_of_github(tmp_path: Path) -> None:
     assert "##[warning]a: look" in harness.log.lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("levels", [("bwrap", "host"), ("host", "bwrap")])
 async def test_caches_are_shared_between_layouts(tmp_path: Path, levels: tuple[Level, Level]) -> None:
     cache = '- {uses: actions/cache@v4, with: {path: "~/.kept\\nbuild", key: it}}\n'

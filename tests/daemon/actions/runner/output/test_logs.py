@@ -45,6 +45,7 @@ async def test_open_log_is_readable_but_not_finished(logs: FileLogs) -> None:
         assert await read_all(logs.read(RUN, "build", 1, len(STAMP), follow=False)) == b"hello\n"
 
 
+@pytest.mark.slow
 async def test_missing_log_raises_not_found(logs: FileLogs) -> None:
     assert logs.find_finished(RUN, "build", 1) is None
     with pytest.raises(NotFound):
@@ -116,6 +117,7 @@ async def test_each_attempt_has_its_own_log(logs: FileLogs) -> None:
     assert await read_all(logs.read(RUN, "build", 2, 0, follow=False)) == STAMP + b"attempt 2\n"
 
 
+@pytest.mark.system
 async def test_log_is_truncated_when_the_disk_is_full(tiny_disk: Path) -> None:
     logs = FileLogs(tiny_disk / "logs", 10**6, lambda: WALL_MS)
     async with logs.open(RUN, "build", 1) as log:

@@ -145,6 +145,7 @@ def test_masks_set_x_output() -> None:
 TINY = st.text("ab", min_size=1, max_size=6)
 
 
+@pytest.mark.slow
 @given(st.lists(TINY, min_size=1, max_size=6), st.text("abc", max_size=30))
 @settings(max_examples=500)
 def test_overlapping_masks_are_merged(values: list[str], text: str) -> None:
@@ -223,6 +224,7 @@ def test_a_secret_is_found_at_the_edge_of_a_window(offset: int) -> None:
     assert Masker([secret]).mask(f"{before}{secret}.") == f"{before}***."
 
 
+@pytest.mark.slow
 def test_many_masks_can_be_added_incrementally() -> None:
     masker = Masker()
     for number in range(2000):
@@ -277,6 +279,7 @@ def test_multiline_value_is_indexed_incrementally() -> None:
     assert masker.mask("is line-0999!") == "is ***!"
 
 
+@pytest.mark.slow
 def test_incremental_masks_rarely_rebuild_the_automaton(monkeypatch: pytest.MonkeyPatch) -> None:
     built: list[str] = []
 

@@ -20,6 +20,7 @@ def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
+@pytest.mark.slow
 async def test_large_output_is_complete_and_ordered(harness: RunnerHarness) -> None:
     logs = FileLogs(harness.directory / "logs", 10**9, get_wall_ms)
     task = harness.make_task(make_single_job_workflow("- run: seq 1 500000"))

@@ -102,6 +102,7 @@ async def test_generated_pairs_that_differ_in_one_input(machine: Machine, seed: 
             assert await machine.explain(CHANGES[other](inputs)) == "reused", other
 
 
+@pytest.mark.slow
 async def test_the_inputs_that_every_job_has(machine: Machine) -> None:
     first = "  first: {runs-on: any, steps: [{run: x}]}\n  it:"
     text = make_single_job_workflow("- run: 'true'", "env: {A: a}", "needs: first").replace("  it:", first)
@@ -139,6 +140,7 @@ async def test_what_a_job_did_prevents_its_reuse(machine: Machine, steps: str, r
     assert reason in await machine.explain(inputs.merged())
 
 
+@pytest.mark.slow
 async def test_the_event_file_is_observed_in_a_sandbox(machine: Machine) -> None:
     settings = replace(SETTINGS, isolation=IsolationSettings("auto"))
     for script, obstacle in (("ls -l $GITHUB_EVENT_PATH", ""), ("cat $GITHUB_EVENT_PATH", "it read the event file")):
@@ -250,6 +252,7 @@ async def test_a_later_failure_outweighs_a_success(machine: Machine, tmp_path: P
     assert "the same job failed" in await machine.explain(inputs.merged())
 
 
+@pytest.mark.slow
 async def test_a_later_tolerated_failure_outweighs_a_success(machine: Machine, tmp_path: Path) -> None:
     await machine.provide(inputs := build(f"- run: mkdir {tmp_path}/once\n  continue-on-error: true"))
     await machine.provide(replace(inputs, is_enabled=False))
@@ -303,6 +306,7 @@ async def test_a_command_in_the_environment_of_a_container(machine: Machine) -> 
     assert (await machine.explain(inputs.merged())).endswith("unknown: github.ref")
 
 
+@pytest.mark.slow
 async def test_a_range_that_selects_another_version(machine: Machine, tmp_path: Path) -> None:
     def install(version: str) -> None:
         (program := tmp_path / f"tools/node/{version}/x64/bin/node").parent.mkdir(parents=True)
@@ -319,6 +323,7 @@ async def test_a_range_that_selects_another_version(machine: Machine, tmp_path: 
     assert "the selected version of node" in await machine.explain(inputs.merged())
 
 
+@pytest.mark.slow
 async def test_caches(machine: Machine) -> None:
     inputs = build("- uses: actions/cache@v4\n  with: {path: deps, key: k}\n- run: echo 1 > deps")
     [saved] = (await machine.provide(inputs)).caches
@@ -335,6 +340,7 @@ async def test_caches(machine: Machine) -> None:
 SAVE_CACHE = "- uses: actions/cache@v4\n  with: {path: deps, key: k}"
 
 
+@pytest.mark.slow
 async def test_a_job_that_failed_to_save_a_cache_runs_again(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(self, path):
         raise UserError("the quota is used up")
@@ -366,6 +372,7 @@ async def test_a_cache_that_the_toolkit_reserves(machine: Machine, tmp_path: Pat
     assert ("lacks a cache" if commits else "failed to save a cache") in await machine.explain(inputs.merged())
 
 
+@pytest.mark.slow
 async def test_a_cache_counts_only_under_the_key_that_was_found(machine: Machine) -> None:
     saves = build("- run: echo 1 > deps\n- uses: actions/cache/save@v4\n  with: {path: deps, key: tested}")
     [marker] = (await machine.provide(saves)).caches
@@ -375,6 +382,7 @@ async def test_a_cache_counts_only_under_the_key_that_was_found(machine: Machine
     assert "cannot restore" in await machine.explain(inputs.merged(caches=(same_content,)))
 
 
+@pytest.mark.slow
 async def test_a_lookup_that_would_find_another_cache(machine: Machine) -> None:
     saves = build("- run: echo 1 > baseline\n- uses: actions/cache/save@v4\n  with: {path: baseline, key: b-1}")
     [older] = (await machine.provide(saves.merged())).caches
@@ -432,6 +440,7 @@ def test_the_called_jobs_of_a_workflow_that_opts_out_always_run(machine: Machine
     assert find_job_obstacle(request, called, {}) == "it sets COTERIE_REUSE"
 
 
+@pytest.mark.slow
 async def test_outputs_and_artifacts_are_carried_unless_they_reach_a_privileged_job(machine: Machine) -> None:
     def add(inputs: Inputs, *jobs: str) -> Inputs:
         lines = (f"  job{number}: {{runs-on: any, steps: [{{run: x}}], {job}}}\n" for number, job in enumerate(jobs))

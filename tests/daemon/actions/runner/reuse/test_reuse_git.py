@@ -12,6 +12,8 @@ from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.reuse_harness import MAIN, SETTINGS, Machine, build
 
+pytestmark = pytest.mark.slow
+
 CHECKOUT: Final = "- uses: actions/checkout@v4\n"
 NESTED: Final = CHECKOUT + "  with: {path: a/b}\n"
 IGNORE: Final = "env: {COTERIE_REUSE: ignore-git}"

@@ -11,6 +11,8 @@ import pytest
 
 from support.differential_run import WorkflowCase, run_distributed, run_standalone
 
+pytestmark = pytest.mark.slow
+
 SKIPPED_BEFORE = """
 on: push
 jobs:

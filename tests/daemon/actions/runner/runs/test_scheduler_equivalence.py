@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 
 from support.differential_run import BLOCKING_STEP, RunOutcome, WorkflowCase, run_distributed, run_standalone
 
+pytestmark = pytest.mark.slow
+
 BY_CONTEXT: Final = "success() || contains(needs.*.outputs.value, 'j1')"
 """The schedulers are documented to differ for a running call with this condition, if the run is cancelled."""
 CONDITIONS: Final = (

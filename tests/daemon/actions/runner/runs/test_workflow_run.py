@@ -88,6 +88,7 @@ jobs:
     assert "after | failure" in harness.log.lines
 
 
+@pytest.mark.slow
 async def test_matrix_without_fail_fast_merges_outputs(harness: RunnerHarness) -> None:
     workflow = """
 on: push
@@ -190,6 +191,7 @@ async def test_distributed_workflow_call_is_one_task(harness: RunnerHarness) -> 
     assert [report.id for report in result.jobs] == ["call / greet", "call / last"]
 
 
+@pytest.mark.slow
 async def test_truncated_job_report_keeps_failed_jobs(harness: RunnerHarness) -> None:
     skipped = "\n".join(f"  s{number}: {{if: false, runs-on: any, steps: [{{run: x}}]}}" for number in range(TASKS_MAX))
     workflow = f"on: push\njobs:\n{skipped}\n  bad: {{runs-on: any, steps: [{{run: exit 1}}]}}"

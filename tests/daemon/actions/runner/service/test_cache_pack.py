@@ -103,6 +103,7 @@ async def test_all_small_caches_of_a_job_are_restorable(tmp_path: Path) -> None:
         await jobs.save("object-007")
 
 
+@pytest.mark.slow
 async def test_many_large_caches_leave_capacity_for_an_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """BuildKit saves the layers first and the index that refers to them last."""
     monkeypatch.setattr("coterie.actions.runner.service.cache_service.SMALL_BYTES_MAX", 1000)
@@ -118,6 +119,7 @@ async def test_many_large_caches_leave_capacity_for_an_index(tmp_path: Path, mon
     assert all([await jobs.find(key) for key in OBJECTS[: CACHES_MAX + 8]])
 
 
+@pytest.mark.slow
 async def test_used_entries_are_copied_into_new_packs(tmp_path: Path) -> None:
     jobs = JobSequence(tmp_path)
     jobs.begin()

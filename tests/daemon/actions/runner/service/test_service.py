@@ -50,6 +50,7 @@ async def run_script(harness: RunnerHarness, script: str, steps: str = "", packa
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.system
 async def test_toolkit_uploads_and_downloads_artifacts(harness: RunnerHarness) -> None:
     await run_script(
         harness,
@@ -81,6 +82,7 @@ await assert.rejects(artifacts.getArtifact('a'), /not found/)
         assert len(archive.namelist()) == 2
 
 
+@pytest.mark.system
 async def test_toolkit_and_built_in_action_share_caches(harness: RunnerHarness) -> None:
     await run_script(
         harness,
@@ -105,6 +107,7 @@ assert.equal(fs.statSync(process.env.HOME + '/.s/big').size, 9e6)
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.system
 async def test_serves_cache_api_v1(harness: RunnerHarness) -> None:
     """The client uses version 1 of the API if the server is not github.com."""
     await run_script(
@@ -123,6 +126,7 @@ assert(fs.readFileSync('s/big').equals(content))
     )
 
 
+@pytest.mark.system
 async def test_old_toolkit_exits_after_saving(harness: RunnerHarness) -> None:
     """actions/cache 3.2 uses these packages. They leave some responses unread and keep running while those are open."""
     await run_script(
@@ -138,6 +142,7 @@ assert.equal(await cache.restoreCache(['s'], 'k-1', ['k']), 'k')
     )
 
 
+@pytest.mark.system
 async def test_serves_buildkit_cache_requests(harness: RunnerHarness) -> None:
     """Imitates BuildKit's `type=gha` cache. Source: github.com/tonistiigi/go-actions-cache, cache.go and
     cache_v2.go.
@@ -195,6 +200,7 @@ async def test_sccache_hits_entries_of_an_earlier_run(harness: RunnerHarness) ->
     assert hits == ["0", "1"]
 
 
+@pytest.mark.system
 async def test_rejects_unauthorized_and_malformed_requests(harness: RunnerHarness) -> None:
     await run_script(
         harness,

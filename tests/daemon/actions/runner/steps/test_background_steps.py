@@ -74,6 +74,7 @@ async def test_job_waits_for_remaining_background_steps(harness: RunnerHarness) 
     assert harness.log.lines.index("main") < harness.log.lines.index("done")
 
 
+@pytest.mark.slow
 async def test_job_timeout_stops_background_steps(harness: RunnerHarness) -> None:
     steps = "- {background: true, run: sleep 1000}\n- run: sleep 1000\n- run: echo cleanup\n  if: always()"
     result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))

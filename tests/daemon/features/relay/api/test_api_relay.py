@@ -130,6 +130,7 @@ async def test_a_job_cannot_write_a_command(tmp_path):
         assert (await job.call_api("POST", "/repos/acme/app/issues/1/comments", hint)).is_success
 
 
+@pytest.mark.slow
 async def test_tag_rulesets_apply_even_if_the_credential_may_bypass_them(tmp_path):
     def build_ruleset(rule, include, exclude=(), enforcement="active"):
         conditions = {"ref_name": {"include": [include], "exclude": exclude}}
@@ -393,6 +394,7 @@ async def test_a_commit_that_is_built_through_the_api_is_checked_like_a_push(tmp
     assert [response.status_code for response in (on_foreign_parent, created, branch)] == [422, 200, status]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "allowed"),
     [("non_fast_forward", ["next", None]), ("deletion", ["next", "old"]), ("pull_request", []), ("unknown", [])],

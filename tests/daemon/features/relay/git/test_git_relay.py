@@ -6,6 +6,8 @@ from coterie.features.relay.git.git_protocol import RefUpdate
 from support.git_repository import WorkTree
 from support.relay_harness import WORKFLOW, open_relayed_job
 
+pytestmark = pytest.mark.slow
+
 WRITE = {"contents": "write"}
 COMMIT = "echo $RANDOM >> data && git add -A && git commit -qm data"
 EDIT_WORKFLOW = "echo '# x' >> .github/workflows/ci.yml && git commit -qam edit"

@@ -13,6 +13,8 @@ from coterie.actions.source.git.changes import simulate_ref_event
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.checkout_harness import CheckoutHarness, run_git
 
+pytestmark = pytest.mark.slow
+
 CHECKOUT = "- uses: actions/checkout@v5\n"
 WITH_TOKEN = CHECKOUT + "  with: {token: t0ken, %s}\n"
 

@@ -28,6 +28,7 @@ def harness(tmp_path: Path, request: pytest.FixtureRequest) -> CheckoutHarness:
     return harness
 
 
+@pytest.mark.slow
 async def test_modes_come_from_the_index_if_file_mode_is_off(harness: CheckoutHarness) -> None:
     run_git(harness.root, "config", "core.fileMode", "false")
     (harness.root / "build.sh").write_text("#!/bin/sh\necho built\n")
@@ -38,6 +39,7 @@ async def test_modes_come_from_the_index_if_file_mode_is_off(harness: CheckoutHa
     await harness.assert_succeeds(CHECKOUT + '- run: test "$(./build.sh) $(git diff --summary)" = "built again "')
 
 
+@pytest.mark.slow
 async def test_symlinks_that_point_outside_the_tree_are_preserved(harness: CheckoutHarness) -> None:
     (harness.root / "rootfs").mkdir()
     (harness.root / "rootfs" / "mtab").symlink_to("/proc/mounts")
@@ -50,6 +52,7 @@ async def test_symlinks_that_point_outside_the_tree_are_preserved(harness: Check
     assert harness.excluded == ()
 
 
+@pytest.mark.slow
 async def test_submodules_are_repositories(harness: CheckoutHarness) -> None:
     inner, outer = harness.runner_harness.directory / "inner", harness.runner_harness.directory / "outer"
     for directory in (inner, outer):
@@ -95,6 +98,7 @@ async def test_submodules_are_repositories(harness: CheckoutHarness) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_uninitialized_submodule_error_suggests_a_fix(harness: CheckoutHarness) -> None:
     run_git(harness.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(harness.remote), "lib")
     run_git(
@@ -111,6 +115,7 @@ async def test_uninitialized_submodule_error_suggests_a_fix(harness: CheckoutHar
     assert "git submodule update --init" in result.reason
 
 
+@pytest.mark.slow
 async def test_untracked_nested_repository_keeps_its_history(harness: CheckoutHarness) -> None:
     run_git(harness.root, "clone", "-q", str(harness.remote), "vendored")
     run_git(harness.root, "init", "-q", "unborn")
@@ -120,6 +125,7 @@ async def test_untracked_nested_repository_keeps_its_history(harness: CheckoutHa
     assert harness.excluded == ("unborn: a repository with no commits",)
 
 
+@pytest.mark.slow
 async def test_unusual_work_tree_state_is_preserved(harness: CheckoutHarness) -> None:
     """The directory name needs quoting in git, and a merge is in progress."""
     harness.root = harness.root.rename(harness.root.with_name('odd: "one" \\ ü'))
@@ -139,6 +145,7 @@ async def test_unusual_work_tree_state_is_preserved(harness: CheckoutHarness) ->
     await harness.assert_succeeds(f"""{CHECKOUT}- run: test "$({status})" = "{expected}" && grep '<<<' file""")
 
 
+@pytest.mark.slow
 async def test_sha256_repositories(tmp_path: Path) -> None:
     harness = CheckoutHarness(tmp_path)
     harness.root = tmp_path / "other"
@@ -159,6 +166,7 @@ async def test_repository_without_commits_is_checked_out(harness: CheckoutHarnes
     )
 
 
+@pytest.mark.slow
 async def test_lfs_files_stay_pointers_unless_requested(harness: CheckoutHarness) -> None:
     """Plain git filters replace git-lfs, which may not be installed."""
     (harness.root / ".gitattributes").write_text("*.bin filter=lfs\n")
@@ -178,6 +186,7 @@ async def test_lfs_files_stay_pointers_unless_requested(harness: CheckoutHarness
     )
 
 
+@pytest.mark.slow
 async def test_other_repositories_come_from_mirrors_hidden_from_the_job(tmp_path: Path) -> None:
     harness = CheckoutHarness(tmp_path)
     mirrors = tmp_path / "mirrors"
@@ -206,6 +215,7 @@ async def test_other_repositories_come_from_mirrors_hidden_from_the_job(tmp_path
     assert "A branch or tag with the name 'missing' could not be found" in result.reason
 
 
+@pytest.mark.slow
 async def test_self_referenced_actions_need_no_checkout(harness: CheckoutHarness) -> None:
     """`$/path` refers to the repository and commit of the file that contains the reference."""
     tool = harness.runner_harness.directory / "mirrors" / "its" / "tool"
@@ -246,6 +256,7 @@ def test_oversized_file_is_reported_by_name(harness: CheckoutHarness) -> None:
         harness.pack_source_tree("")
 
 
+@pytest.mark.slow
 async def test_checks_out_archives_of_earlier_releases(tmp_path: Path) -> None:
     """Those archives contain all files next to the git history, and no Coterie refs."""
     harness = CheckoutHarness(tmp_path)
