@@ -8,7 +8,6 @@ from libp2p.crypto.x25519 import create_new_key_pair as create_noise_key_pair
 from libp2p.io.trio import TrioTCPStream
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.peer.id import ID
-from libp2p.protocol_muxer.multiselect_client import MultiselectClient
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.security.noise.transport import PROTOCOL_ID as NOISE
 from libp2p.security.noise.transport import Transport as NoiseTransport
@@ -16,6 +15,7 @@ from libp2p.security.noise.transport import Transport as NoiseTransport
 from coterie.node.network.addresses import split_multiaddr
 from coterie.node.network.bootstrap.methods import DiscoveryError as DiscoveryError
 from coterie.node.network.bootstrap.methods import DnsaddrResolver
+from coterie.node.network.messaging.multistream import LazyMultiselectClient
 
 HOST_PROTOCOLS: Final = ("ip4", "ip6", "dns", "dns4", "dns6")
 
@@ -52,7 +52,7 @@ async def _handshake(host: str, port: int, peer: str) -> None:
     async with stream:
         try:
             connection = RawConnection(TrioTCPStream(stream), True)
-            await MultiselectClient().select_one_of([NOISE], MultiselectCommunicator(connection))
+            await LazyMultiselectClient().select_one_of([NOISE], MultiselectCommunicator(connection))
             problem = f"a libp2p peer answers, but it did not prove that it is {peer}"
             if peer:
                 noise = NoiseTransport(create_new_key_pair(), noise_privkey=create_noise_key_pair().private_key)

@@ -75,3 +75,11 @@ async def test_any_failure_raises_multiselect_client_error(answers: bytes) -> No
 async def test_negotiation_times_out(autojump_clock: MockClock) -> None:
     with pytest.raises(MultiselectClientError, match="within 5 s"):
         await negotiate(FakeStream(encode_lines(MULTISTREAM_HEADER), gone=False), ONE)
+
+
+@pytest.mark.parametrize("earlier", [(), (MULTISTREAM_HEADER,), (MULTISTREAM_HEADER, NOT_AVAILABLE)])
+async def test_an_oversized_response_is_rejected_before_it_is_read(earlier: tuple[str, ...]) -> None:
+    stream = FakeStream(encode_lines(*earlier, "x" * 100_000))
+    with pytest.raises(MultiselectClientError):
+        await negotiate(stream, ONE, TWO)
+    assert len(stream.answers) > 100_000

@@ -18,6 +18,7 @@ from coterie.node.network.connections.links import Link
 from coterie.node.network.connections.table import ConnectionTable
 from coterie.node.network.host.gating import Trust, TrustLookup, is_allowed, require_listed
 from coterie.node.network.messaging.framing import StreamBroken, close_stream, read_delimited, reset_stream, write
+from coterie.node.network.messaging.multistream import LINE_BYTES_MAX
 from coterie.node.network.settings import NetworkSettings
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
@@ -30,7 +31,6 @@ log = structlog.get_logger(__name__)
 
 MULTISTREAM: Final = b"/multistream/1.0.0\n"
 NOT_AVAILABLE: Final = b"na\n"
-LINE_BYTES_MAX: Final = 255
 PROPOSALS_MAX: Final = 16
 NEGOTIATION_TIMEOUT_S: Final = 5.0
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
+from libp2p.exceptions import BaseLibp2pError
 from libp2p.protocol_muxer.exceptions import (
     MultiselectClientError,
     MultiselectCommunicatorError,
@@ -16,6 +17,7 @@ from libp2p.protocol_muxer.exceptions import (
 from libp2p.protocol_muxer.multiselect_client import DEFAULT_NEGOTIATE_TIMEOUT, MultiselectClient
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.utils import encode_delim
+from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from coterie.system.patches import overrides
 
@@ -25,10 +27,25 @@ if TYPE_CHECKING:
 
 MULTISTREAM_HEADER: Final = "/multistream/1.0.0"
 NOT_AVAILABLE: Final = "na"
+LINE_BYTES_MAX: Final = 255
+
+
+class _BoundedCommunicator(MultiselectCommunicator):
+    """py-libp2p's own reads as many bytes as the peer announces."""
+
+    @overrides(MultiselectCommunicator)
+    async def read(self) -> str:
+        try:
+            line = await read_varint_prefixed_bytes_limited(self.read_writer, LINE_BYTES_MAX)
+        except BaseLibp2pError as error:
+            raise MultiselectCommunicatorError(f"cannot read the response: {error}") from error
+        if not line.endswith(b"\n"):
+            raise MultiselectCommunicatorError("the response does not end with a newline")
+        return line[:-1].decode()
 
 
 class LazyMultiselectClient(MultiselectClient):
-    """A replacement for py-libp2p's client that pipelines the first proposal."""
+    """A replacement for py-libp2p's client that pipelines the first proposal, and limits the size of responses."""
 
     @overrides(MultiselectClient)
     async def select_one_of(
@@ -38,6 +55,8 @@ class LazyMultiselectClient(MultiselectClient):
         negotiate_timeout: float = DEFAULT_NEGOTIATE_TIMEOUT,
     ) -> "TProtocol":
         """Return the first of `protocols` that the peer supports. Raise MultiselectClientError on failure."""
+        assert isinstance(communicator, MultiselectCommunicator)
+        communicator = _BoundedCommunicator(communicator.read_writer)
         try:
             with trio.fail_after(negotiate_timeout):
                 if await _send_header_and_proposal(communicator, protocols[0]):
@@ -54,9 +73,8 @@ class LazyMultiselectClient(MultiselectClient):
         raise MultiselectClientError(f"no protocol in common: {', '.join(map(str, protocols))}")
 
 
-async def _send_header_and_proposal(communicator: "IMultiselectCommunicator", first: "TProtocol") -> bool:
+async def _send_header_and_proposal(communicator: MultiselectCommunicator, first: "TProtocol") -> bool:
     """Send the header and propose `first`. Return whether the peer accepts it."""
-    assert isinstance(communicator, MultiselectCommunicator)
     payload = b"".join(encode_delim(line.encode()) for line in (MULTISTREAM_HEADER, str(first)))
     try:
         await communicator.read_writer.write(payload)
