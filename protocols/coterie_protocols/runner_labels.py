@@ -37,6 +37,11 @@ def is_x64_label(label: str) -> bool:
     return _X64_LABEL.fullmatch(resolve_provider_label(label)) is not None
 
 
+def is_firewall_label(label: str) -> bool:
+    """Return whether a lowercase label names a runner on which GitHub restricts outgoing connections."""
+    return label.startswith("ubuntu-") and "firewall" in label.split("-")
+
+
 def has_other_architecture(offered: AbstractSet[str]) -> bool:
     """Return whether a machine's labels describe a platform, and one that is not x64."""
     return X64 not in offered and "linux" in offered and "self-hosted" in offered

@@ -13,6 +13,7 @@ import pytest
 from coterie.app.local.standalone_settings import LocalLabels
 from coterie.app.local.store import directories
 from coterie.system.input_files import read_workflow_in_tree
+from coterie_protocols.workflow.planning.plan import plan_workflow
 from support.cli_runner import CliResult, run_command
 from support.runner_harness import is_alive
 
@@ -387,3 +388,14 @@ def test_cache_mode_limits_saving_and_restoring(project: Project) -> None:
     result = project.start()
     assert result.code == 0, result.out
     assert "cache-mode does not allow saving" in result.out
+
+
+@pytest.mark.parametrize("as_act", [False, True])
+@pytest.mark.parametrize("label", ["ubuntu-24.04-firewall", "Ubuntu-Latest-Firewall"])
+def test_a_job_that_asks_for_githubs_firewall_is_refused(label: str, as_act: bool) -> None:
+    text = f"on: push\njobs: {{a: {{runs-on: [big, {label}], steps: [{{run: 'true'}}]}}}}"
+    [job] = plan_workflow("ci.yml", text, event="push").jobs
+    outcome = LocalLabels(["big"], "none", as_act).find_rejected_outcome(job)
+    assert outcome.status == ("failure" if as_act else "cancelled")
+    assert "cannot enforce the allow-list" in outcome.reason
+    assert LocalLabels(["big", label], "none", as_act).find_rejected_outcome(job) is None

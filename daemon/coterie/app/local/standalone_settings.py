@@ -34,7 +34,7 @@ from coterie.system.locations import (
 from coterie.system.machine import count_cpus, get_architecture, get_default_labels, parse_label_architecture
 from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL
 from coterie_protocols.resources import Resources, parse_resource_label
-from coterie_protocols.runner_labels import resolve_provider_label
+from coterie_protocols.runner_labels import is_firewall_label, resolve_provider_label
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.planning.run_options import is_other_platform
 
@@ -126,14 +126,14 @@ class LocalLabels:
         """Return the outcome of a job that cannot run here, or None if it can run.
 
         On GitHub, such a job waits until it is cancelled, so its dependents do not run either. With `as_act`, the job
-        is skipped, as in act, unless it needs a container engine.
+        is skipped, as in act, unless it needs a container engine or a firewall.
         """
         reason = self.explain_rejection(job)
         if not reason:
             return None
         if not self.as_act:
             return JobOutcome("cancelled", reason)
-        return JobOutcome("failure" if CONTAINERS_LABEL in self.find_missing(job) else "skipped", reason)
+        return JobOutcome("failure" if any(map(_is_essential, self.find_missing(job))) else "skipped", reason)
 
     def explain_rejection(self, job: PlannedJob) -> str:
         """Return why the job cannot run here and how to fix that, or "" if all its labels match."""
@@ -142,6 +142,12 @@ class LocalLabels:
             return ""
         if CONTAINERS_LABEL in missing:
             return f"the job needs a container engine, but none is available {self._engine[1]}"
+        if firewall := next(filter(is_firewall_label, missing), None):
+            option = f"-P {firewall}=-self-hosted" if self.as_act else f"--label {firewall}"
+            return (
+                f"Coterie cannot enforce the allow-list of {firewall}, so the job could connect to any host; "
+                f"to accept that, run it with {option}"
+            )
         if self.as_act:
             return f"this machine does not match {', '.join(missing)}; run it anyway with -P {missing[0]}=-self-hosted"
         if any(map(is_other_platform, missing)):
@@ -162,7 +168,7 @@ class LocalLabels:
         return [
             label
             for label in job.labels
-            if not self.explain_match(label) and (label == CONTAINERS_LABEL or not has_extra_match)
+            if not self.explain_match(label) and (_is_essential(label) or not has_extra_match)
         ]
 
     def explain_match(self, label: str) -> str:
@@ -175,8 +181,15 @@ class LocalLabels:
             return "set with -P" if self.as_act else "--label"
         if request := parse_resource_label(label):
             return "this machine" if request.fits_in(self._capacity) else ""
+        if is_firewall_label(label):
+            return ""
         label = resolve_provider_label(label)
         if not self._hosted_prefix or not label.startswith(self._hosted_prefix):
             return ""
         is_same_architecture = parse_label_architecture(label) in ("", get_architecture())
         return f"this machine substitutes for {self._hosted_prefix}*" if is_same_architecture else ""
+
+
+def _is_essential(label: str) -> bool:
+    """Return whether a label is a requirement that no other label of the job can stand in for."""
+    return label == CONTAINERS_LABEL or is_firewall_label(label)
