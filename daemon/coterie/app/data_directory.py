@@ -7,7 +7,7 @@ has an invitation but has not yet reached a member has only one event, its own j
 import fcntl
 import os
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,8 @@ from coterie.system.disk import (
     translate_disk_errors,
     write_file_durably,
 )
+from coterie.system.locations import IDENTITY_FILE as IDENTITY_FILE
+from coterie.system.locations import MEMBERSHIP_FILE as MEMBERSHIP_FILE
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import TOKEN_EVENTS_MAX
 from coterie_protocols.clock.ops import Genesis, Join, Role
@@ -30,8 +32,6 @@ from coterie_protocols.membership.authority import extract_authority_ops, resolv
 from coterie_protocols.membership.invitation import NEVER_EXPIRES_MS
 from coterie_protocols.sync.messages import GROUP_KEY_BYTES
 
-MEMBERSHIP_FILE: Final = "founding.cbor"
-IDENTITY_FILE: Final = "identity.key"
 STORE_FILE: Final = "coterie.db"
 SNAPSHOT_FILE: Final = "state.snapshot"
 QUOTAS_FILE: Final = "room.db"
@@ -180,10 +180,21 @@ def write_membership(data_dir: Path, membership: MembershipRecord) -> None:
     write_file_durably(data_dir / MEMBERSHIP_FILE, encode(value), mode=0o600)
 
 
+def make_data_dir(data_dir: Path) -> None:
+    """Create the directory if necessary, and make Git ignore it. Raise UserError if it cannot be created."""
+    make_private_dir(data_dir)
+    ignore_file = data_dir / ".gitignore"
+    # At the top of a work tree, the file would also hide the user's own files.
+    if os.path.lexists(ignore_file) or os.path.lexists(data_dir / ".git"):
+        return
+    with suppress(UserError):  # a full disk must not stop `disk free`, and source trees do not rely on this file
+        write_file_durably(ignore_file, b"# This directory contains a machine's private key.\n*\n", mode=0o600)
+
+
 @contextmanager
 def instance_lock(data_dir: Path) -> Generator[None]:
     """Lock the data directory until the context exits or the process dies. Raise UserError if it is already locked."""
-    make_private_dir(data_dir)
+    make_data_dir(data_dir)
     path = data_dir / "lock"
     with translate_disk_errors(path):
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -14,11 +14,16 @@ from coterie.app.data_directory import IDENTITY_FILE as IDENTITY_FILE
 from coterie.app.data_directory import MEMBERSHIP_FILE as MEMBERSHIP_FILE
 from coterie.app.data_directory import STORE_FILE as STORE_FILE
 from coterie.app.data_directory import MembershipRecord as MembershipRecord
-from coterie.app.data_directory import build_membership, build_no_coterie_error, instance_lock, write_membership
+from coterie.app.data_directory import (
+    build_membership,
+    build_no_coterie_error,
+    instance_lock,
+    make_data_dir,
+    write_membership,
+)
 from coterie.app.data_directory import read_membership as read_membership
 from coterie.app.removal_marker import archive_membership, read_removal_notice
 from coterie.node.network.identity_file import load_identity, load_or_create_identity
-from coterie.system.disk import make_private_dir
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.genesis_and_join import EventRef, LongToken, build_join_op, create_entry, create_genesis
@@ -94,7 +99,7 @@ def require_membership(data_dir: Path) -> None:
 
 
 def _prepare_data_dir(data_dir: Path, start_over: bool) -> SigningKey:
-    make_private_dir(data_dir)
+    make_data_dir(data_dir)
     path = data_dir / IDENTITY_FILE
     has_membership = any((data_dir / name).exists() for name in (IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE))
     if read_removal_notice(data_dir) or (start_over and has_membership):

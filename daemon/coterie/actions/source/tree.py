@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
+from coterie.actions.source.data_directories import DataDirectories
 from coterie.actions.source.extraction import stays_inside
 from coterie.actions.source.git.git_command import query_git, run_git_if_repository
 from coterie.actions.source.history import append_history, get_origin_url, is_small
@@ -177,15 +178,17 @@ def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
 
 
 def list_source_files(root: Path) -> Iterator[str]:
-    """Yield the paths of a source tree's files. In a git work tree, skip ignored files.
+    """Yield the paths of a source tree's files. Skip data directories and, in a git work tree, ignored files.
 
     Outside git, yield the directory of a Python virtual environment but not its files, because a virtual environment
     cannot be relocated.
     """
     if run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
-        yield from _list_git_files(root, "", SUBMODULE_DEPTH_MAX)
+        names = _list_git_files(root, "", SUBMODULE_DEPTH_MAX)
     else:
-        yield from _list_all_files(root, include_venvs=False)
+        names = _list_all_files(root, include_venvs=False)
+    data_dirs = DataDirectories(root)
+    yield from (name for name in names if not data_dirs.contains(name))
 
 
 def _list_all_files(root: Path, include_venvs: bool = True) -> Iterator[str]:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
+from coterie.actions.source.data_directories import DATA_DIR_FILES, DataDirectories
 from coterie.actions.source.git.git_command import GitFailed, run_git
 from coterie.actions.source.value_files import EXCLUSION_REASON
 from coterie_protocols.errors import UserError
@@ -72,7 +73,11 @@ class WorkTreeRecorder:
         if os.path.exists(real_index := _resolve_git_path(directory, "index")):
             shutil.copy2(real_index, index)  # git needs the original time to notice edits made in the same second
         environment = {**self.environment, "GIT_INDEX_FILE": str(index)}
-        names = "".join(f"{name}\0" for name in self._list_changed(directory, environment, prefix))
+        data_dirs = DataDirectories(directory)
+        pathspecs = [f":(glob)**/{name}" for name in DATA_DIR_FILES]
+        tracked = query_work_tree(directory, environment, "ls-files", "-z", f"--with-tree={commit}", "--", *pathspecs)
+        data_dirs.refuse_tracked(tracked.split("\0")[:-1])
+        names = "".join(f"{name}\0" for name in self._list_changed(directory, environment, prefix, data_dirs))
         # A job reads these objects only once, so use the fastest compression.
         update = ("-c", "core.looseCompression=1", "update-index", "--add", "--remove", "--replace", "-z", "--stdin")
         query_work_tree(directory, environment, *update, stdin=names)
@@ -102,7 +107,9 @@ class WorkTreeRecorder:
             repository, commit, query_work_tree(repository, {}, "rev-parse", f"{commit}^{{tree}}").strip(), {}
         )
 
-    def _list_changed(self, directory: Path, environment: Mapping[str, str], prefix: str) -> Iterator[str]:
+    def _list_changed(
+        self, directory: Path, environment: Mapping[str, str], prefix: str, data_dirs: DataDirectories
+    ) -> Iterator[str]:
         """Yield the paths that differ from the index.
 
         Unreadable paths are skipped, so their indexed version is used.
@@ -113,6 +120,8 @@ class WorkTreeRecorder:
         untracked = query_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
         sizes: dict[str, int] = {}
         for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
+            if data_dirs.contains(name):
+                continue
             reason, size = _inspect_path(directory / name)
             if reason:
                 self.skipped.append(f"{prefix}{name}: {reason}")

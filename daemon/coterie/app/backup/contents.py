@@ -33,6 +33,7 @@ SETTINGS: Final = "settings.yaml"
 DATA: Final = "data"
 EXCLUDED_NAMES: Final = frozenset(
     {
+        ".gitignore",
         "lock",
         "blocks.db",
         "room.db",

@@ -199,7 +199,7 @@ def _swap_in(staging_dir: Path, data_dir: Path) -> None:
     incoming = os.listdir(staging_dir)
     with _staging_directory(data_dir / _REPLACED) as replaced:
         outgoing = [entry.name for entry in os.scandir(data_dir) if entry.name in incoming or not entry.is_dir()]
-        for name in sorted(set(outgoing) - {"lock"}, key=lambda name: name != MEMBERSHIP_FILE):
+        for name in sorted(set(outgoing) - {"lock", ".gitignore"}, key=lambda name: name != MEMBERSHIP_FILE):
             (data_dir / name).rename(replaced / name)
             sync_directory(data_dir)
         for name in sorted(incoming, key=lambda name: name == MEMBERSHIP_FILE):
