@@ -44,6 +44,7 @@ from coterie.cluster.views import (
     VerifyView,
 )
 from coterie.formats.artifact_file import compute_artifact_id
+from coterie.formats.short_names import parse_run_name
 from coterie.node.peer.peer import Peer
 from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.events import Store
@@ -288,6 +289,8 @@ class DaemonService:
     def _find_run(self, prefix: str) -> Run:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:
             return exact
+        if parse_run_name(prefix):
+            raise NotFound(f"{prefix!r} is a run's number, not its ID", "pass the ID; see: coterie workflow list")
         runs = self._replica.runs.find(prefix)
         if len(runs) == 1:
             return runs[0]

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 WORKFLOW_SUFFIXES: Final = (".yml", ".yaml")
 _SEPARATORS: Final = re.compile(r"[\s(),/:]+")
@@ -34,6 +34,35 @@ def match_named_jobs(name: str, names: Mapping[str, str]) -> list[str]:
 def parse_run_number(text: str) -> int:
     """Return `github.run_number` as a number, or 0 if a submitter has set it to something else."""
     return int(text) if re.fullmatch(r"[0-9]{1,15}", text) else 0
+
+
+class RunName(NamedTuple):
+    """A run as the screens name it. Without a workflow it matches any, and without an attempt the latest."""
+
+    workflow: str
+    number: int
+    attempt: int | None = None
+
+    def matches(self, workflow: str, number: int, attempt: int) -> bool:
+        is_same_number = number > 0 and number == self.number
+        return (
+            is_same_number and self.workflow.casefold() in ("", workflow.casefold()) and self.attempt in (None, attempt)
+        )
+
+
+def parse_run_name(text: str) -> RunName | None:
+    """Parse `5`, `#5`, `CI #5` or `CI #5 (attempt 2)`. Such a name is never the prefix of an ID.
+
+    Return None for anything else, including a bare number of six or more digits.
+    """
+    text = text.strip()
+    if re.fullmatch(r"[0-9]{1,5}", text):
+        return RunName("", int(text))
+    match = re.fullmatch(r"(?:(.*) )?#([0-9]{1,15})(?: \(attempt ([0-9]{1,5})\))?", text)
+    if match is None:
+        return None
+    workflow, number, attempt = match.groups("")
+    return RunName(workflow.strip(), int(number), int(attempt) if attempt else None)
 
 
 def name_run(workflow: str, number: int | None) -> str:

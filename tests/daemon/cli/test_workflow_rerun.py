@@ -66,7 +66,7 @@ def test_cancel_reports_a_run_that_already_finished(cli: Cli, fake_daemon: FakeD
     assert "nothing to cancel: it finished" in result.err
     assert f"({status}); to rerun: coterie workflow rerun {RUN[:12]}" in result.err
     fake_daemon.run_views[RUN] = make_run_view(status="running")
-    assert "cancelled; to watch it stop" in cli("workflow", "cancel", "abc").err
+    assert "cancelled ci.yml; to watch it stop" in cli("workflow", "cancel", "abc").err
     assert fake_daemon.cancelled == [(RUN, "")]
 
 

@@ -87,6 +87,7 @@ def _add_list_routes(routes: Routes, overview: OverviewQueries) -> None:
         since_ms: int | None = None,
         until_ms: int | None = None,
         latest_attempts: bool = False,
+        number: int | None = None,
         before: FilterText = "",
         limit: Annotated[int, Query(ge=1, le=ROWS_MAX)] = 50,
     ) -> views.RunRowsView:
@@ -94,7 +95,8 @@ def _add_list_routes(routes: Routes, overview: OverviewQueries) -> None:
         run_filter = RunFilter(
             status, workflow, branch, tag, text, repository, ref, event, actor, commit, since_ms, until_ms
         )
-        return await overview.list_rows(run_filter._replace(latest_attempts=latest_attempts), before, limit)
+        run_filter = run_filter._replace(latest_attempts=latest_attempts, number=number)
+        return await overview.list_rows(run_filter, before, limit)
 
     @routes.get("/v1/runs/{run}", DASHBOARD, LINK, READER)
     async def row(run: str) -> views.RunRow:

@@ -13,6 +13,7 @@ from coterie.cli.options import Command, daemon_options, get_client, text_argume
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.render.terminal_text import strip_control_sequences
+from coterie.cli.runs.targets import resolve_run_number
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
     Prints the secrets it had access to. Rotate them, because it may still have copies.
     """
     client = get_client(socket)
+    since = resolve_run_number(client, since)
     confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
     request = {"member": name, "since": since, "reason": reason}
     document: RemovalDocument = client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S)
@@ -68,6 +70,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     The new machine inherits the name, roles and labels that NAME was invited with.
     """
     client = get_client(socket)
+    since = resolve_run_number(client, since)
     confirm(f"Remove {name} and invite a replacement?", yes)
     document: ReplacementDocument = client.post(
         "/v1/members/replace", {"member": name, "since": since, "reason": reason}

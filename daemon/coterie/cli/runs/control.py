@@ -9,10 +9,11 @@ from coterie.cli.options import daemon_options, get_client, optional_run_argumen
 from coterie.cli.render.formatting import format_age, shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.render.terminal_text import flatten_line
-from coterie.cli.runs.targets import find_execution, find_target, is_execution
+from coterie.cli.runs.targets import fetch_run_title, find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
 from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import ExecutionDocument, KeptRunDocument, RunDocument, RunOrExecutionDocument
+from coterie.formats.short_names import parse_run_name
 from coterie_protocols.errors import NotFound, UserError
 
 ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
@@ -41,7 +42,8 @@ def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
         message = f"{document['status']}; to continue: coterie workflow retry {shorten_run_id(name)}"
     else:
         document = client.cancel(name, reason)
-        message = f"cancelled; to watch it stop: coterie workflow watch {shorten_run_id(name)}"
+        title = fetch_run_title(client, target)
+        message = f"cancelled {title}; to watch it stop: coterie workflow watch {shorten_run_id(name)}"
         if document["status"] in ACTIVE_STATUSES:
             message += "\njobs with always() or cancelled() still run; to stop them too, cancel the run again"
     if as_json:
@@ -76,7 +78,8 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
     if as_json:
         print_json(document)
     else:
-        print_message(f"{'unpinned' if undo else 'pinned'} {shorten_run_id(document['run'])}")
+        verb = "unpinned" if undo else "pinned"
+        print_message(f"{verb} {shorten_run_id(document['run'])}, {fetch_run_title(client, target)}")
 
 
 @click.command("approve", epilog="Example:  coterie workflow approve 3fk2 --job deploy --comment 'after the freeze'")
@@ -103,7 +106,7 @@ def approve(
     target = find_target(client, run or _find_run_awaiting_approval(client))
     if is_execution(target):
         raise UserError("executions do not use approvals", "to answer an `input` step: coterie workflow answer")
-    if not (run and target["run"].startswith(run.strip().lower())):
+    if not run or parse_run_name(run) or not target["run"].startswith(run.strip().lower()):
         _refuse_unnamed_commit(target)
     row = None if as_json else fetch_row(client, target)
     if row is not None and any(entry.get("approvers") for entry in target["jobs"]):
@@ -125,8 +128,9 @@ def approve(
     decided = (entry for entry in target["jobs"] if entry.get("approvers") and entry["id"] not in waiting)
     if environments := ", ".join(dict.fromkeys(name for entry in decided for name in entry.get("environments", ()))):
         print_message(f"environment {environments}: {format_source(row) if row else ''}")
+    verb = "rejected" if reject else "approved"
     print_message(
-        f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
+        f"{verb} {fetch_run_title(client, target)}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
     )
     if document.get("missing_voters") and not reject:
         print_message(document.get("finality_note", ""))

@@ -13,7 +13,7 @@ from coterie.cli.render.output import colorize, format_status, print_json, print
 from coterie.cli.render.run_context import format_breakage, format_request, select_context
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.runs.status import fetch_row, format_attempts, has_superseded_attempts
-from coterie.cli.runs.targets import find_job, find_run, is_execution
+from coterie.cli.runs.targets import find_job, find_run_to_explain, is_execution
 from coterie.client.calls.client import Document
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
@@ -36,7 +36,7 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
     pull request, such as '#12', 'acme/app#12' or its URL, says which workflows started and why the others did not.
     """
     try:
-        client, target = find_run(socket, run)
+        client, target = find_run_to_explain(get_client(socket), run)
     except UserError as error:
         from coterie.cli.runs.reasons import explain_commit
 

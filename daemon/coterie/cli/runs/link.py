@@ -7,7 +7,7 @@ import click
 from coterie.cli.options import daemon_options, get_client, single_option
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_text
-from coterie.cli.runs.targets import find_target, is_execution
+from coterie.cli.runs.targets import fetch_run_title, find_target, is_execution
 from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import RunLinkDocument
 from coterie_protocols.errors import UserError
@@ -45,7 +45,7 @@ def link(
             raise UserError("only runs of GitHub Actions workflows have links", "see: coterie dashboard")
         path = f"/v1/run-links/{quote_segment(target['run'])}"
         document = client.delete(path) if revoke else client.put(path)
-        message = f"revoked the links to {shorten_run_id(target['run'])}"
+        message = f"revoked the links to {shorten_run_id(target['run'])}, {fetch_run_title(client, target)}"
     if as_json:
         print_json(document)
     elif document["url"]:

@@ -17,7 +17,7 @@ from coterie.formats.short_names import matches_tail
 from coterie_protocols.errors import NotFound, UserError
 
 ROWS_MAX: Final = 200
-_PULL_REQUEST: Final = re.compile(r"(?:https?://)?(.*?)(?:#|/pulls?/)([0-9]{1,16})(?:/\w*)?")
+_PULL_REQUEST: Final = re.compile(r"(?:https?://)?(.*?)(?:(?<! )#|/pulls?/)([0-9]{1,16})(?:/\w*)?")
 _HINT: Final = "only recent commits are known, once they are pushed and polled; see also: coterie repository list"
 
 

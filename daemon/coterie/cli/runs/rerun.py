@@ -8,7 +8,7 @@ from coterie.cli.options import daemon_options, get_client, run_argument, text_a
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.runs.control import print_command_result
-from coterie.cli.runs.targets import find_target, get_target_id, is_execution
+from coterie.cli.runs.targets import fetch_run_title, find_target, get_target_id, is_execution
 from coterie.cli.workflow.pause_options import build_pause_field, pause_for_option, require_ignored_value_files
 from coterie.cli.workflow.secret_options import read_value_options, secret_options
 from coterie.cli.workflow.submit import print_debug_hint, watch
@@ -97,7 +97,8 @@ def rerun(
     else:
         print_raw(document["run"])
         print_message(
-            f"attempt {document['run_attempt']}; to watch it: coterie workflow watch {shorten_run_id(document['run'])}"
+            f"{fetch_run_title(client, document)}, attempt {document['run_attempt']}; "
+            f"to watch it: coterie workflow watch {shorten_run_id(document['run'])}"
         )
         print_debug_hint(document)
 

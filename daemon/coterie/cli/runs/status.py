@@ -87,8 +87,9 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
 
     For a run, also shows failed and flaky tests, the steps of failed jobs, and all errors, warnings and notices.
 
-    RUN is an ID or a unique prefix of one. For executions, it can also be @last, @last-failed, or a workflow ID, which
-    selects that workflow's newest execution. With --json, the steps are in `steps`, grouped by job for a run.
+    RUN is a number in the current repository, such as 5 or 'CI #5', an ID, or a unique prefix of one. For executions,
+    it can also be @last, @last-failed, or a workflow ID, which selects that workflow's newest execution. With --json,
+    the steps are in `steps`, grouped by job for a run.
     """
     client, document = find_run(socket, run)
     if web:

@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING, NoReturn
 from coterie.app.local.store.directories import find_matching_runs
 from coterie.cli.options import get_client
 from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, map_job_names, shorten_run_id
+from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.client.calls.connection import OptionalRoute
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
-from coterie.formats.short_names import match_named_jobs
+from coterie.formats.short_names import match_named_jobs, name_run, parse_run_name
 from coterie_protocols.errors import NotFound, UserError, format_truncated_list, suggest_names
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ def find_run(socket: Path | None, name: str) -> tuple[Client, RunOrExecutionDocu
 
 def find_run_with(client: Client, name: str) -> tuple[Client, RunOrExecutionDocument]:
     """Find a run like `find_run`, using an existing daemon client."""
+    name = resolve_run_number(client, name)
     if not find_matching_runs(name):
         return client, find_target(client, name)
     from coterie.cli.local.local_client import LocalClient
@@ -64,12 +66,41 @@ def find_run_with(client: Client, name: str) -> tuple[Client, RunOrExecutionDocu
     return local, local.find(name)
 
 
+def find_run_to_explain(client: Client, name: str) -> tuple[Client, RunOrExecutionDocument]:
+    """Find a run like `find_run_with`, except that `#5` is a pull request."""
+    if name.startswith("#"):
+        raise NotFound(f"run {name!r} not found", "see: coterie workflow list")
+    return find_run_with(client, name)
+
+
+def resolve_run_number(client: Client, name: str) -> str:
+    """Return the ID of the run that a name such as `5` or `CI #5` means, and any other name unchanged."""
+    run_name = parse_run_name(name)
+    if run_name is None:
+        return name
+    from coterie.cli.runs.run_numbers import find_numbered_run
+
+    return find_numbered_run(client, run_name)
+
+
+def fetch_run_title(client: Client, run: RunDocument) -> str:
+    """Return a name such as `CI #5 of github.com/acme/app`, with which a command says what it has changed."""
+    title = run["workflow"]
+    with OptionalRoute():
+        row = client.run_row(run["run"])
+        title = name_run(row["workflow"], row.get("run_number"))
+        if row.get("repository"):
+            title += f" of {row['repository']}"
+    return flatten_line(title)
+
+
 def find_target(client: Client, name: str) -> RunOrExecutionDocument:
     """Return the daemon's run or execution `name`. A workflow name selects that workflow's newest execution.
 
     `last` selects the newest run or execution started from this machine. If nothing matches, raise the error from the
     daemon's run lookup. Raise UserError if `name` is a local run.
     """
+    name = resolve_run_number(client, name)
     try:
         target = _find_in_daemon(client, name)
     except (DaemonNotRunning, NotFound, RequestRejected) as error:

@@ -18,6 +18,7 @@ from coterie.cli.options import (
 )
 from coterie.cli.workflow.job_options import job_options
 from coterie.cli.workflow.secret_options import value_options
+from coterie.formats.short_names import parse_run_name
 from coterie_protocols.errors import UserError
 
 ENGINE_OPTIONS = frozenset({"answers", "store"})
@@ -126,6 +127,10 @@ def run(context: click.Context, /, file: Path | None, resume: str | None, as_jso
         raise UserError(
             "--input cannot be used with --resume: a resumed run keeps its original inputs", "omit the option"
         )
+    if resume and (name := parse_run_name(resume)):
+        from coterie.cli.runs.run_numbers import find_numbered_local_run
+
+        resume = find_numbered_local_run(name)
     if _is_for_engine(file, resume, options["store"]):
         reject_options(explicit_options - ENGINE_OPTIONS - COMMON_OPTIONS, "GitHub Actions workflows")
         context.exit(_run_engine(file, resume, options["store"], options["inputs"], options["answers"], as_json))

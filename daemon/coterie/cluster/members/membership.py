@@ -29,6 +29,7 @@ from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.single_machines import describe_older_servers
+from coterie.formats.short_names import parse_run_name
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import KEYED_ROLES, SERVER_LABEL, SERVER_ROLES, Role
@@ -240,7 +241,7 @@ class MembershipService:
         try:
             return event_cid_from_text_untrusted(text)
         except BadMessage:
-            runs = self._replica.runs.find(text)
+            runs = [] if parse_run_name(text) else self._replica.runs.find(text)
         if len(runs) != 1:
             raise NotFound(f"event or run {text!r} not found", "see: coterie workflow list")
         run = runs[0]

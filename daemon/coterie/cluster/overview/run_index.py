@@ -86,6 +86,8 @@ class RunFilter(NamedTuple):
     until_ms: int | None = None
     latest_attempts: bool = False
     """Whether to omit the attempts that a rerun has followed, unless `text` is their ID."""
+    number: int | None = None
+    """`github.run_number`."""
 
 
 class FilterOptions(NamedTuple):
@@ -148,7 +150,9 @@ class IndexEntry:
 
     def needs_commit(self, filter_: RunFilter) -> bool:
         """Return whether the filter depends on the run's plan."""
-        return bool(filter_.actor or filter_.commit or (filter_.ref and self.pull_request))
+        return filter_.number is not None or bool(
+            filter_.actor or filter_.commit or (filter_.ref and self.pull_request)
+        )
 
     def needs_results(self, filter_: RunFilter) -> bool:
         """Return whether the filter depends on the results of the run's jobs: a timeout, or only skipped jobs."""
@@ -160,6 +164,7 @@ class IndexEntry:
             filter_.actor.casefold() in ("", commit.actor.casefold(), commit.author.casefold())
             and any(sha.startswith(filter_.commit.lower()) for sha in (commit.sha, commit.head))
             and filter_.ref in ("", self.branch, self.tag, commit.head_branch)
+            and filter_.number in (None, commit.run_number)
         )
 
     def matches(self, filter_: RunFilter) -> bool:

@@ -14,7 +14,7 @@ from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.runs.explain import explain_run as explain_jobs
 from coterie.cli.runs.paused_jobs import list_pauses
 from coterie.cli.runs.reasons import explain_commit
-from coterie.cli.runs.targets import find_run_with, find_target, is_execution
+from coterie.cli.runs.targets import find_run_to_explain, find_run_with, find_target, is_execution
 from coterie.cli.workflow.pause_options import build_pause_field
 from coterie.client.calls.client import Client, find_client
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
@@ -40,7 +40,7 @@ WAIT_S_MAX: Final = 600
 RUNS_SCANNED_MAX: Final = 1000
 JOBS_LISTED_MAX: Final = 20
 
-RunArgument = Annotated[str, Field(description="Run ID, ID prefix, or `last`")]
+RunArgument = Annotated[str, Field(description="Run ID, number or `last`")]
 DebugArgument = Annotated[bool, Field(description="Pause failed jobs, for run_in_job")]
 JobArgument = Annotated[str, Field(description="Job ID")]
 
@@ -126,7 +126,8 @@ def get_logs(
 def explain_run(run: RunArgument, job: JobArgument = "") -> str:
     """Explain why jobs are waiting, were skipped or failed. Given a commit or `#PR`, why workflows did not start."""
     try:
-        client, run_document = _resolve_run(run)
+        client, target = find_run_to_explain(find_client(None), run)
+        run_document = _require_run(target)
     except UserError as error:
         return "\n".join(take_last_lines(quote_lines(explain_commit(find_client(None), run, error).format_lines())))
     steps = explain_jobs(run_document, client.members(), job or None)["steps"]
