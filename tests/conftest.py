@@ -40,6 +40,8 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "the same each time")
 structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
 QUICK_EXAMPLES = 20
+OPEN_FILES_MAX = 400
+"""Many shells allow 1,024 open files, and `select` accepts no higher descriptor."""
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -90,6 +92,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         require_sandbox()
 
 
+def pytest_runtest_logfinish() -> None:
+    """Close the stores that tests have dropped, as in a crash, before they use up the descriptors of a later test."""
+    if len(os.listdir("/proc/self/fd")) > OPEN_FILES_MAX:
+        gc.collect()
+
+
 @pytest.fixture(autouse=True, scope="session")
 def _library_caches() -> Iterator[None]:
     with cache_routes(), share_tls_contexts(), share_podman_probes():
@@ -116,6 +124,8 @@ def short_leases(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def python_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def python_command(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
     """Provide `python`, as GitHub's runners do. Debian has only `python3`."""
-    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{Path(sys.executable).parent}")
+    directory = tmp_path_factory.mktemp("bin")
+    (directory / "python").symlink_to(Path(sys.executable).resolve())
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{directory}")

@@ -201,7 +201,8 @@ def test_failed_tests_reused_results_deployments_and_issuer_keys_are_preserved(r
 @releases(FIFTH_FORMAT)
 def test_servers_shared_settings_patterns_and_images_are_preserved(release, open_coterie):
     _, a, b = open_coterie(release)
-    assert [member["name"] for member in a.client.members()["members"] if "server" in member["roles"]] == ["alice"]
+    servers = [member["peer"] for member in a.client.members()["members"] if "server" in member["roles"]]
+    assert servers == [a.client.status()["peer"]]
     assert output_contains(a, "https://ci.example.org", "config", "--current", "--json")
     [secret] = [secret for secret in query(b, "secret list")["values"] if secret["is_pattern"]]
     assert secret["name"] == "WIDE"

@@ -15,6 +15,7 @@ import pytest
 
 from coterie.cli.main import main
 from support.container_engine import require_container_engine
+from support.tools import require_tool
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -58,6 +59,8 @@ def test_feature(
     if directives.get("needs") == "engine":
         require_container_engine()
         monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "auto")
+    if directives.get("needs") == "node":
+        require_tool("node")
     if "setting" in directives:
         monkeypatch.setenv(*directives["setting"].split("="))
     expected_statuses = dict(re.findall(r"(\S+(?: \(\S+\))?)=(\w+)", directives.get("ends", "")))

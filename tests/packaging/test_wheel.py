@@ -17,6 +17,8 @@ from packaging.utils import canonicalize_name
 
 from coterie.app.install.unit_files import PACKAGED_UNITS_DIR
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 SOURCES = {"coterie": ROOT / "daemon" / "coterie", "coterie_protocols": ROOT / "protocols" / "coterie_protocols"}
@@ -47,7 +49,6 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
     return zipfile.ZipFile(built)
 
 
-@pytest.mark.slow
 def test_wheel_contains_both_packages_completely(wheel: zipfile.ZipFile) -> None:
     version = PROJECT["project"]["version"]
     roots = {name.split("/")[0] for name in wheel.namelist()}
@@ -93,7 +94,6 @@ def _find_imports(source: Path) -> set[str]:
     return names
 
 
-@pytest.mark.slow
 def test_every_import_is_a_declared_dependency_and_every_dependency_is_imported() -> None:
     third_party = (
         set[str]().union(*map(_find_imports, SOURCES.values()))

@@ -39,5 +39,6 @@ def isolate_environment(directory: Path) -> None:
         GIT_ATTR_NOSYSTEM="1",
         HOME=str(home),
         XDG_CONFIG_HOME=str(directory),
+        XDG_DATA_HOME=str(home / ".local/share"),
         XDG_RUNTIME_DIR=str(runtime_dir),
     )

@@ -67,8 +67,9 @@ def make_isolated_env(home: Path) -> dict[str, str]:
     env["HOME"] = str(home)
     env["COTERIE_CONTAINER_ENGINE"] = os.environ.get("COTERIE_CONTAINER_ENGINE", "auto")  # see support/environment.py
     env["COTERIE_SOCKET"] = NO_SOCKET
-    if "XDG_RUNTIME_DIR" in os.environ:  # without it, Podman uses the directory of the user's own containers
-        env["XDG_RUNTIME_DIR"] = os.environ["XDG_RUNTIME_DIR"]
+    # An ordinary user's Podman finds the images and containers of the tests through these.
+    for name in {"XDG_DATA_HOME", "XDG_RUNTIME_DIR"} & os.environ.keys():
+        env[name] = os.environ[name]
     return env
 
 

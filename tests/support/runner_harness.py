@@ -25,6 +25,7 @@ from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
+from support.tools import require_sandbox
 
 RUN = RunId("bafyreirun")
 CLAIM = Cid("bafyreiclaim")
@@ -83,6 +84,8 @@ class RunnerHarness:
         self.reports: list[str | None] = []
         if settings is None:
             settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
+        if settings.isolation.level not in ("auto", "host"):
+            require_sandbox()
         self.work_dir = directory / "work"
         self.work_dir.mkdir(exist_ok=True)
         self.jobs = JobRunner(self.work_dir, settings)

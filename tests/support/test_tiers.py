@@ -10,7 +10,7 @@ import pytest
 
 from support.node_packages import install_node_packages, install_python_program
 from support.real_daemon import DaemonProcess
-from support.tools import require_tool, run_privileged
+from support.tools import require_sandbox, require_tool, run_privileged
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = """
@@ -69,6 +69,7 @@ def test_ci_runs_the_tiers_of_make_test_full() -> None:
         (lambda _: install_node_packages("absent@1.0.0"), "system"),
         (lambda _: install_python_program("absent==1", "absent"), "system"),
         (lambda _: run_privileged("true"), "system"),
+        (lambda _: require_sandbox(), "needs_sandbox"),
         (lambda directory: DaemonProcess(directory / "one").start(), "daemons"),
     ],
 )

@@ -57,6 +57,7 @@ def run_privileged(*command: str | os.PathLike[str]) -> None:
 
 def require_sandbox() -> None:
     """Implement the marker `needs_sandbox`."""
+    require_marker("needs_sandbox", "needs the sandbox")
     if reason := _find_sandbox_obstacle():
         report_missing_tool(reason)
 

@@ -7,6 +7,8 @@ import pytest
 from coterie.app.init_and_join import init_coterie
 from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie
 
+pytestmark = pytest.mark.slow
+
 QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo done}]}}\n"
 EXIT_INVALID = 65
 

@@ -7,6 +7,8 @@ import pytest
 from support.guide_repository import start_in_added_clone
 from support.manual import open_reader
 
+pytestmark = pytest.mark.daemons
+
 
 def test_rules_for_a_clone_protect_the_added_repository(tmp_path_factory: pytest.TempPathFactory) -> None:
     with open_reader(tmp_path_factory.mktemp("clone")) as reader:

@@ -3,9 +3,13 @@
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
 from support.real_daemon import DaemonProcess, kill_on_exit, until
+
+pytestmark = pytest.mark.daemons
 
 OFFLINE_SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False}
 

@@ -6,6 +6,8 @@ import pytest
 
 from support.manual import open_reader
 
+pytestmark = pytest.mark.daemons
+
 PAGE = "operation/backup.md"
 RESTORE = "## Restore a backup"
 

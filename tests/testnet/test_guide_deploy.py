@@ -8,6 +8,8 @@ from support.guide_repository import start_in_added_clone
 from support.manual import Reader, open_reader
 from support.real_daemon import COMMAND_S_MAX
 
+pytestmark = pytest.mark.daemons
+
 PAGE = "guides/deploy.md"
 APPROVE_ROLLBACK = "The rollback needs a new approval"
 

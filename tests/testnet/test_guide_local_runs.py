@@ -7,6 +7,8 @@ import pytest
 from support.git_repository import WorkTree
 from support.manual import open_reader
 
+pytestmark = pytest.mark.daemons
+
 
 def follow_guide(root: Path, end: str = "") -> Path:
     """Follow the guide in a new repository, and return its directory."""

@@ -5,6 +5,8 @@ import pytest
 from support.guide_repository import start_in_added_clone
 from support.manual import open_reader
 
+pytestmark = pytest.mark.daemons
+
 
 def test_the_guide_to_secrets_works(tmp_path_factory: pytest.TempPathFactory) -> None:
     with open_reader(tmp_path_factory.mktemp("secrets")) as reader:

@@ -11,6 +11,8 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie_protocols.errors import UserError
 from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, run_coterie, until
 
+pytestmark = pytest.mark.daemons
+
 OFFLINE = {"public_network": False, "local_discovery": False, "port_mapping": False, "container_engine": "none"}
 ONE_MACHINE = {"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0}
 

@@ -9,6 +9,8 @@ from coterie.app.init_and_join import init_coterie_with_recovery_key, join
 from coterie.client.calls.client import Document
 from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie, until
 
+pytestmark = pytest.mark.daemons
+
 OFFLINE_SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False}
 ONE_MACHINE = {"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0}
 WORKFLOW = "on: push\njobs: {look: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n"

@@ -15,6 +15,8 @@ import yaml
 from coterie.features.monitoring.metrics_server import TOKEN_FILE
 from support.real_daemon import DaemonProcess, init_coterie
 
+pytestmark = pytest.mark.daemons
+
 CONFIG_DIR = Path(__file__).resolve().parents[2] / "config/prometheus"
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
 PROMTOOL = shutil.which("promtool")

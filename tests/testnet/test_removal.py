@@ -11,6 +11,8 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
+pytestmark = pytest.mark.daemons
+
 OFFLINE_SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False}
 SLOW = """
 on: push

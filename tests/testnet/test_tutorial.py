@@ -4,6 +4,8 @@ import pytest
 
 from support.manual import open_reader
 
+pytestmark = pytest.mark.daemons
+
 
 @pytest.mark.parametrize("end", ["## Find a failure", pytest.param("## Next steps", marks=pytest.mark.nightly)])
 def test_the_tutorial_works(end: str, tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -1,4 +1,5 @@
 # JavaScript actions: pre, main and post, with saved state. They use the machine's installed Node.js.
+# needs: node
 on: push
 jobs:
   a:

@@ -13,6 +13,7 @@ from support.cli_runner import run_command
 @pytest.fixture(autouse=True)
 def _no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr("coterie.system.locations.SYSTEM_SOCKET", tmp_path / "system.sock")
     for name in ("COTERIE_CONTAINER_ENGINE", "COTERIE_SOCKET"):  # see support/environment.py
         monkeypatch.delenv(name, raising=False)
 

@@ -8,6 +8,8 @@ from coterie.p2p import P2PWorkflowCoordinator
 from support.real_daemon import until
 from support.user_scripts import run_offline_daemon, run_scripts, run_scripts_with_daemon
 
+pytestmark = pytest.mark.slow
+
 HEAD = '''
 import time
 from pathlib import Path

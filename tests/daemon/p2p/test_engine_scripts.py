@@ -4,6 +4,8 @@ import pytest
 
 from support.user_scripts import run_scripts
 
+pytestmark = pytest.mark.slow
+
 HEAD = """
 import asyncio
 from coterie.p2p import *

@@ -4,6 +4,8 @@ import pytest
 
 from support.user_scripts import run_scripts, run_scripts_with_daemon
 
+pytestmark = pytest.mark.slow
+
 HEAD = """
 import json, time
 from coterie.p2p import *

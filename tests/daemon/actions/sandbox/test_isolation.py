@@ -117,6 +117,7 @@ async def test_nested_user_namespace_exposes_nothing_more(tmp_path: Path) -> Non
     assert SECRET not in log
 
 
+@pytest.mark.needs_sandbox
 @sandbox_levels
 async def test_writes_outside_the_workspace_do_not_reach_the_host(tmp_path: Path, level: Level) -> None:
     user_paths, system_paths = ["/root/x", str(Path.home() / "x")], ["/usr/x", "/etc/x"]
@@ -137,6 +138,7 @@ async def test_system_changes_by_root_are_private_to_the_job(tmp_path: Path) -> 
     assert not filter_existing(paths)
 
 
+@pytest.mark.needs_sandbox
 async def test_sandbox_works_without_overlay_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # /proc cannot be the base of an overlay. Root and ordinary users have separate lists.
     for module in ("isolation", "rootless_overlay"):
@@ -146,6 +148,7 @@ async def test_sandbox_works_without_overlay_mounts(tmp_path: Path, monkeypatch:
     assert "Isolation: bwrap" in harness.log.lines
 
 
+@pytest.mark.needs_sandbox
 @sandbox_levels
 async def test_common_build_operations_work(tmp_path: Path, level: Level) -> None:
     script = """
@@ -204,6 +207,7 @@ async def test_steps_cannot_kill_or_stop_the_supervisor(tmp_path: Path) -> None:
     assert "still here" in log
 
 
+@pytest.mark.needs_sandbox
 @sandbox_levels
 async def test_steps_cannot_hijack_the_supervisor(tmp_path: Path, level: Level) -> None:
     """The daemon trusts the supervisor's messages, and the supervisor enforces the job's limits."""
@@ -322,6 +326,7 @@ async def test_offline_job_has_only_loopback(tmp_path: Path, by: str) -> None:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.needs_sandbox
 async def test_directory_inside_a_hidden_one_can_be_exposed(tmp_path: Path) -> None:
     tool = tmp_path / "tools" / "tool"
     tool.parent.mkdir()
@@ -330,6 +335,7 @@ async def test_directory_inside_a_hidden_one_can_be_exposed(tmp_path: Path) -> N
     assert "a tool" in await run_script(make_harness(tmp_path, "bwrap", shown=(tool.parent,)), script)
 
 
+@pytest.mark.needs_sandbox
 async def test_unusable_level_is_rejected_by_name(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "landlock", network=False)
     with pytest.raises(IsolationFailed, match="landlock is not available: it cannot block network access"):
@@ -337,6 +343,7 @@ async def test_unusable_level_is_rejected_by_name(tmp_path: Path) -> None:
             raise AssertionError("expected IsolationFailed")
 
 
+@pytest.mark.needs_sandbox
 async def test_auto_falls_back_and_logs_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.actions.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
     harness = make_harness(tmp_path, "auto")
@@ -345,6 +352,7 @@ async def test_auto_falls_back_and_logs_the_reason(tmp_path: Path, monkeypatch: 
     assert any(line.startswith("Weaker sandbox: jobs cannot install") and "Fix: " in line for line in harness.log.lines)
 
 
+@pytest.mark.needs_sandbox
 @pytest.mark.parametrize(
     ("level", "network", "is_reported"), [("auto", True, True), ("auto", "shared", False), ("bwrap", True, False)]
 )
@@ -412,6 +420,7 @@ async def test_walled_selects_the_strongest_sandbox(tmp_path: Path, monkeypatch:
     assert any(line.startswith("Isolation: landlock; bwrap is not available: ") for line in next_best.log.lines)
 
 
+@pytest.mark.needs_sandbox
 @pytest.mark.usefixtures("no_sandbox")
 async def test_walled_declines_jobs_if_no_sandbox_works(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "walled")
@@ -422,6 +431,7 @@ async def test_walled_declines_jobs_if_no_sandbox_works(tmp_path: Path) -> None:
             await harness.run(harness.make_task(make_single_job_workflow("- run: touch ran")))
 
 
+@pytest.mark.needs_sandbox
 @pytest.mark.parametrize("cgroup_file", ["/nonexistent/cgroup.procs", "/dev/full"])
 async def test_later_sandbox_failure_releases_the_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroup_file: str
@@ -492,6 +502,7 @@ def test_sandbox_works_for_an_unprivileged_user(public_dir: Path, level: Level) 
     assert lines == [str(NOBODY), "x", "CapEff:", "0" * 16]
 
 
+@pytest.mark.needs_sandbox
 def test_signals_reach_no_process_outside_landlock(tmp_path: Path) -> None:
     script = f"kill -{signal.SIGCONT.value} {os.getpid()} && echo reached; kill -0 $$ && echo own"
     (tmp_path / "own").mkdir()

@@ -57,6 +57,7 @@ async def test_process_limit_stops_a_fork_bomb(tmp_path: Path, level: str) -> No
     assert "its limit of 40 concurrent processes (job_processes)" in reason
 
 
+@pytest.mark.needs_sandbox
 @host_and_bwrap
 async def test_each_step_records_its_usage(tmp_path: Path, level: str) -> None:
     harness = make_harness(tmp_path, level)
@@ -302,6 +303,7 @@ async def test_memory_shared_by_forks_counts_once(tmp_path: Path) -> None:
     assert result.status == "success", result.reason
 
 
+@pytest.mark.needs_sandbox
 @host_and_bwrap
 async def test_file_size_limit_is_enforced(tmp_path: Path, level: str) -> None:
     reason = await run_until_failure(make_harness(tmp_path, level), "yes >file")
@@ -341,6 +343,7 @@ async def test_thousands_of_empty_files_count_and_are_removed(tmp_path: Path) ->
     assert not os.listdir(tmp_path / "work")
 
 
+@pytest.mark.needs_sandbox
 async def test_open_files_and_core_dumps(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "bwrap")
     assert (await harness.run_steps("- run: ulimit -n; ulimit -c")).status == "success"
@@ -379,6 +382,7 @@ async def test_step_that_closes_its_output_is_still_awaited(tmp_path: Path, leve
     assert "exit code 3" in result.reason
 
 
+@pytest.mark.needs_sandbox
 @host_and_bwrap
 async def test_jobs_with_a_cpu_limit_use_different_cpus(tmp_path: Path, level: str) -> None:
     harness, masks = make_harness(tmp_path, level, ResourceLimits(cpus=1)), set()
@@ -389,6 +393,7 @@ async def test_jobs_with_a_cpu_limit_use_different_cpus(tmp_path: Path, level: s
     assert len(masks) == min(2, len(os.sched_getaffinity(0)))
 
 
+@pytest.mark.needs_sandbox
 @host_and_bwrap
 async def test_cpu_limit_is_enforced(tmp_path: Path, level: str) -> None:
     harness = make_harness(tmp_path, level, ResourceLimits(cpus=1))

@@ -315,6 +315,7 @@ def test_private_network_works_for_an_unprivileged_user(tmp_path: Path) -> None:
     assert run_unprivileged(shutil.which("slirp4netns"), tmp_path).split() == ["1000", "lo", "tap0"]
 
 
+@pytest.mark.needs_sandbox
 def test_network_helper_cannot_read_hidden_files(tmp_path: Path) -> None:
     (hidden := tmp_path / "hidden").mkdir()
     (hidden / "key").write_text("the key")
@@ -326,6 +327,7 @@ def test_network_helper_cannot_read_hidden_files(tmp_path: Path) -> None:
     assert "the key" not in output
 
 
+@pytest.mark.needs_sandbox
 @pytest.mark.parametrize("level", ["auto", "bwrap", "landlock", "host"])
 async def test_missing_network_helper_never_falls_back_to_the_host_network(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: str
@@ -337,6 +339,7 @@ async def test_missing_network_helper_never_falls_back_to_the_host_network(
     assert "apt install slirp4netns" in raised.value.hint
 
 
+@pytest.mark.needs_sandbox
 async def test_walled_declines_jobs_without_the_network_helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.actions.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
     async with make_harness(tmp_path, "walled").jobs.prepare() as isolation:
@@ -371,6 +374,7 @@ print(open("/dev/zero", "rb").read(1), bool(os.statvfs("/dev/zero").f_flag & os.
 """
 
 
+@pytest.mark.needs_sandbox
 def test_a_root_that_cannot_create_devices_gets_the_machines_read_only(tmp_path: Path) -> None:
     (tmp_path / "own/tmp").mkdir(parents=True)
     command = ["unshare", "--map-root-user", sys.executable, "-c", DEVICE_SCRIPT, tmp_path]

@@ -17,6 +17,8 @@ from mcp.client.streamable_http import streamable_http_client
 from support.cli_runner import run_command
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
 
+pytestmark = pytest.mark.slow
+
 TOKEN = "0123456789abcdef0123456789abcdef"
 RESPONSE_S_MAX = 30.0
 PING = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
@@ -66,7 +68,6 @@ async def fetch_run_text(server: RunningServer, protocol: str) -> str:
     return str(response.content[0].text)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["legacy", "2026-07-28"])
 def test_serves_a_client_with_the_token(server: RunningServer, protocol: str):
     """Uses asyncio because the MCP client leaks async generators, which makes trio emit warnings."""
@@ -104,7 +105,6 @@ def test_reports_a_port_in_use_and_a_weak_token(
     assert run_command(capsys, "mcp", "--token-file", str(tmp_path / "weak")).code == 2
 
 
-@pytest.mark.slow
 def test_start_serves_the_p2p_tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     async def list_tools(url: str) -> set[str]:
         headers = {"Authorization": f"Bearer {TOKEN}"}

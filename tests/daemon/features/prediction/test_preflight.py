@@ -52,6 +52,7 @@ def workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return file
 
 
+@pytest.mark.needs_sandbox
 def test_dry_run_lists_each_obstacle_with_its_fix(workflow: Path, capsys: pytest.CaptureFixture[str]) -> None:
     obstacles = run_command(capsys, "run", str(workflow), "--dry-run", "--json").json()["obstacles"]
     assert sorted(obstacle["kind"] for obstacle in obstacles) == KINDS
@@ -97,6 +98,7 @@ jobs:
     assert "mvn is not installed" in text
 
 
+@pytest.mark.needs_sandbox
 def test_fixed_obstacles_are_not_reported(
     workflow: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +132,7 @@ def test_the_tools_of_the_machine_do_not_matter_in_an_image(workflow: Path, tmp_
     assert [check.level for check in check_workflows(settings, None)] == ["ok"]
 
 
+@pytest.mark.needs_sandbox
 def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
     workflow.with_name("broken.yml").write_text("on: push\njob: {}")
     checks = list(check_workflows(Settings(container_engine="none"), None))

@@ -276,12 +276,16 @@ def test_mirror_lookup_rejects_path_traversal(hub: Path) -> None:
     assert ActionSources(mirrors=hub / "other").find_mirror("..", "hello") is None
 
 
+NO_CREDENTIALS = {None, "Basic Og=="}
+"""Some versions of Git answer a 401 with an empty name and password."""
+
+
 @asynccontextmanager
 async def serve_hub(hub: Path, status: dict[str, int], tls: ssl.SSLContext | None = None):
     """Serve `me/hello` over HTTP. A request without credentials gets `status["anonymous"]`."""
 
     def respond(request) -> Reply:
-        if "authorization" not in request.headers and status["anonymous"] != 200:
+        if request.headers.get("authorization") in NO_CREDENTIALS and status["anonymous"] != 200:
             return Reply(status["anonymous"], {"WWW-Authenticate": 'Basic realm="hub"'})
         command = ["git", "upload-pack", "--stateless-rpc", str(hub / "me/hello")]
         is_discovery = request.method == "GET"
@@ -320,7 +324,7 @@ async def test_actions_are_fetched_without_the_users_credentials(hub: Path, tmp_
                 await download_action_file(sources, tmp_path / "b", f"me/hello@{ref}")
         with pytest.raises(ActionNotFound, match="Jobs from forks"):
             await download_action_file(allowed.for_untrusted(), tmp_path / "b", "me/hello@main")
-    assert {request.headers.get("authorization") for request in web.requests} <= {None, "Basic Og=="}  # empty
+    assert {request.headers.get("authorization") for request in web.requests} <= NO_CREDENTIALS
 
 
 async def test_anonymous_fetches_use_the_users_proxy(hub: Path, tmp_path: Path, monkeypatch) -> None:

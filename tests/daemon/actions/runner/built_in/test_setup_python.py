@@ -2,6 +2,7 @@
 
 import os
 import sys
+import sysconfig
 from importlib.metadata import version
 from pathlib import Path
 from textwrap import indent
@@ -14,6 +15,7 @@ from coterie.actions.runner.job_helpers.tools.python import Python
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+from support.tools import report_missing_tool
 
 
 @pytest.mark.parametrize(
@@ -88,6 +90,8 @@ def test_rejects_invalid_ranges(range_: str) -> None:
 
 @pytest.mark.slow
 async def test_job_gets_its_own_python_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not Path(sysconfig.get_path("include"), "Python.h").exists():  # noqa: ASYNC240
+        report_missing_tool("Python's headers are not installed (apt install python3-dev)")
     monkeypatch.setenv("PATH", f"/usr/bin:/bin:{sys.base_prefix}/bin")
     harness = RunnerHarness(tmp_path)
     local_version = f"{sys.version_info[0]}.{sys.version_info[1]}"

@@ -255,6 +255,7 @@ def test_a_crash_of_node_is_reported_with_its_exception() -> None:
         run_checked("sh", "-c", 'echo "$0" >&2; exit 1', output)
 
 
+@pytest.mark.needs_tool("npm")
 @pytest.mark.slow
 async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
@@ -275,6 +276,7 @@ async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.needs_tool("npm")
 @pytest.mark.slow
 async def test_npm_can_replace_itself(tmp_path: Path) -> None:
     steps = """
@@ -292,6 +294,7 @@ async def test_npm_can_replace_itself(tmp_path: Path) -> None:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.needs_tool("npm")
 @pytest.mark.slow
 async def test_npm_cache_is_restored_in_the_next_run(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
@@ -309,6 +312,7 @@ async def test_npm_cache_is_restored_in_the_next_run(tmp_path: Path) -> None:
     assert result.status == "success", harness.log.text
 
 
+@pytest.mark.needs_tool("npm")
 @pytest.mark.slow
 async def test_cache_requires_a_lock_file(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)

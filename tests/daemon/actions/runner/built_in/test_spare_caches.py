@@ -197,6 +197,7 @@ async def test_result_reuse_learns_of_every_spare_cache_that_a_job_gets(
     assert {*restored} == {*harness.store.list_caches()}
 
 
+@pytest.mark.needs_sandbox
 async def test_spare_that_cannot_be_deleted_stops_no_cleanup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail_to_remove(directory: Path) -> None:
         attempts.add(directory.name)
@@ -231,6 +232,7 @@ async def test_jobs_cannot_see_or_change_a_spare(harness: SpareHarness, tmp_path
     assert unconfined.jobs.spares.find_pending() is None
 
 
+@pytest.mark.needs_sandbox
 async def test_spare_is_built_only_from_an_intact_blob(harness: SpareHarness) -> None:
     [cache] = harness.store.list_caches()
     path = harness.blobs.get_path(cache.blob)

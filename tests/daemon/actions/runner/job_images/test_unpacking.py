@@ -26,6 +26,7 @@ def list_files(root: Path) -> dict[str, str]:
     return {str(path.relative_to(root)): path.read_text() for path in files}
 
 
+@pytest.mark.needs_sandbox
 async def test_later_layers_replace_and_delete_files(tmp_path: Path) -> None:
     lower = build_layer(*(file(name, "1") for name in ("a", "gone/b", "opaque/old", "opaque/sub/old", "dir/c")))
     upper = build_layer(
@@ -39,6 +40,7 @@ async def test_later_layers_replace_and_delete_files(tmp_path: Path) -> None:
     assert [find_image_program(str(root), name, "/sbin:/bin") for name in ("x", "sh")] == ["/bin/x", None]
 
 
+@pytest.mark.needs_sandbox
 async def test_a_hostile_layer_writes_nothing_outside_its_directory(tmp_path: Path) -> None:
     (outside := tmp_path / "outside").mkdir()
     (outside / "kept").write_text("mine")
@@ -64,6 +66,7 @@ async def test_an_image_cannot_fill_the_disk(tmp_path: Path, monkeypatch: pytest
         await unpack(tmp_path, build_layer(file("a", "1")))
 
 
+@pytest.mark.needs_sandbox
 async def test_an_image_is_removed_only_when_no_job_uses_it(tmp_path: Path) -> None:
     store = await unpack(tmp_path, build_layer(file("a", "1")))
     with store.use("it") as image:

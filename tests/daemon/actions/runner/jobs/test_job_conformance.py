@@ -66,6 +66,7 @@ def format_result_letters(step: StepRecord) -> str:
     return "".join(dict.fromkeys((LETTERS[step.outcome], LETTERS[step.conclusion])))
 
 
+@pytest.mark.needs_tool("node")
 @pytest.mark.parametrize("name", CASES)
 def test_job_result_matches_github(outcome: Outcome, name: str) -> None:
     case, lines, steps = CASES[name], outcome.lines[name], outcome.steps[name]

@@ -68,6 +68,7 @@ async def test_caches_are_shared_between_layouts(tmp_path: Path, levels: tuple[L
     assert result.status == "success", restorer.log.text
 
 
+@pytest.mark.needs_sandbox
 @pytest.mark.parametrize("level", ["bwrap", "landlock"])
 async def test_a_job_cannot_modify_the_tool_cache(tmp_path: Path, level: Level) -> None:
     harness = make_harness(tmp_path, level)
@@ -236,6 +237,7 @@ async def test_a_login_shell_has_nvm(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert (await harness.run_steps("- {shell: 'bash -el {0}', run: nvm}")).status == "success", harness.log.text
 
 
+@pytest.mark.needs_sandbox
 async def test_every_job_gets_the_overlay_and_reports_its_preparation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -257,6 +259,7 @@ async def test_every_job_gets_the_overlay_and_reports_its_preparation(
     assert "`bwrap`" not in hint
 
 
+@pytest.mark.needs_sandbox
 @pytest.mark.parametrize("times_out", [False, True])
 async def test_a_cancelled_job_stops_waiting_for_the_overlay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, times_out: bool
