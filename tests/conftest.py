@@ -72,9 +72,14 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_configure(config: pytest.Config) -> None:
     stack = ExitStack()
     config.add_cleanup(stack.close)
-    # pytest's own directory contains $TMPDIR and the user's name, which can make the path of a socket too long.
-    directory = stack.enter_context(create_temporary_tree(Path("/tmp"), "tests-"))
-    config.option.basetemp = config.option.basetemp or directory / "tmp"
+    if hasattr(config, "workerinput"):
+        # The main process removes this with its own directory. It would kill a worker that took long to clean up.
+        directory = Path.home().with_name(config.workerinput["workerid"])
+        directory.mkdir()
+    else:
+        # pytest's own directory contains $TMPDIR and the user's name, which can make the path of a socket too long.
+        directory = stack.enter_context(create_temporary_tree(Path("/tmp"), "tests-"))
+        config.option.basetemp = config.option.basetemp or directory / "tmp"
     isolate_environment(directory)
     stack.callback(stop_rootless_podman, Path(os.environ["XDG_RUNTIME_DIR"]))
     stack.enter_context(enter_private_host(directory))

@@ -105,7 +105,7 @@ def test_task_is_retried_when_its_worker_is_killed(
     pair: tuple[DaemonProcess, DaemonProcess], programs: Programs
 ) -> None:
     one, two = pair
-    script = "read -r id input < <(coterie task next --wait | cat); echo $id; sleep 1000; true"
+    script = "read -r id input < <(coterie task next --wait | cat); echo $id; while sleep 1; do :; done"
     worker = programs.start("bash", "-c", script)
     wait_for_workers(two)
     task = Client(one.socket).submit_task("precious")
