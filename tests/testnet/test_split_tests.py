@@ -36,6 +36,7 @@ for file in *.py; do
   if grep -qsxF -e "--ignore=$(pwd -P)/$file" "$1"; then continue; fi
   read seconds passing_attempt < $file
   failure=; if [ $GITHUB_RUN_ATTEMPT -lt $passing_attempt ]; then failure='<failure message="no"/>'; fi
+  if grep -q skip $file; then failure='<skipped/>'; fi
   echo "<testcase classname='${file%.py}' name='it' time='$seconds'>$failure</testcase>" >> junit.xml
   echo "ran $file"
 done
@@ -73,6 +74,19 @@ def test_a_rerun_keeps_its_division(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         tree.commit({"c.py": "99 1\n"}, "Third")
         assert list_files(daemon, submit(daemon, tree, "[1, 2, 3, 4]")) == ["ad", "bd", "cd", "cd"]
         assert list_files(daemon, Client().rerun(failed, failed=True).id) == ["ad", "bcd"]
+
+
+@pytest.mark.parametrize("workflow", [CI, CALLER], ids=["own", "called"])
+def test_a_new_skip_is_verified_once_by_a_visible_attempt(tmp_path: Path, workflow: str) -> None:
+    tree = WorkTree.create(tmp_path / "shop")
+    tree.commit({FILE: workflow, ".github/workflows/tests.yml": CI, **FILES}, "First")
+    with run_daemon_with_dashboard(tmp_path) as daemon:
+        assert list_files(daemon, submit(daemon, tree, "[1, 2]")) == ["abc", "abc"]
+        tree.commit({"c.py": "3 1\nskip\n"}, "Second")
+        run = submit(daemon, tree, "[1, 2]")
+        assert list_files(daemon, run) == ["a", "abc"]
+        assert "the shard skipped tests" in daemon.run_command("status", run).stdout
+        assert list_files(daemon, submit(daemon, tree, "[1, 2]")) == ["a", "bc"]
 
 
 @pytest.mark.nightly

@@ -271,6 +271,7 @@ class Submission:
     - `approvers` has the stored list of approvers of each environment (see `approval.join_approvers`).
     - `shared_secrets` names the secrets, by environment, that are copies of shared secrets.
     - `splits` has the test files of each shard, by suite and job ID (see `planning.splits`).
+    - `known_skips` has, by suite, the `JobTests.skip_ids` of the run that provided the durations.
     """
 
     plan: Plan
@@ -286,3 +287,4 @@ class Submission:
     approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
     options: RunOptions = DEFAULT_OPTIONS
     splits: Mapping[str, Mapping[str, tuple[str, ...]]] = field(default_factory=dict[str, dict[str, tuple[str, ...]]])
+    known_skips: Mapping[str, str] = field(default_factory=dict[str, str])

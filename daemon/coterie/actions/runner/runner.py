@@ -30,7 +30,7 @@ from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Status
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.policy import DeniedByPolicy, TaskFacts, find_policy_violation
@@ -89,7 +89,7 @@ class LocalRunner:
         """Run a task and return its result. On cancellation, kill the whole process tree before exiting.
 
         Errors in the workflow become a failed result with a reason. Raise DiskFailed on disk errors, and NotARecipient
-        or DeniedByPolicy if another peer must run the task.
+        or DeniedByPolicy if another peer must run the task. Raise TryLater if a shard needs another attempt.
         """
         started_ms = self._wall_ms()
         try:
@@ -200,7 +200,9 @@ class LocalRunner:
             return _FALSE_PLACEHOLDER
         earlier = self._services.find_earlier_results(task)
         reuse = JobReuse(earlier, self._jobs, self._key) if earlier and self._key else None
-        request = replace(request, workflow=job_task.workflow, is_selected=job_task.is_own, reuse=reuse)
+        request = replace(
+            request, workflow=job_task.workflow, is_selected=job_task.is_own, reuse=reuse, is_single_job=True
+        )
         self._single_jobs.add(task.claim)
         try:
             await self._execute(request, observer)
@@ -208,6 +210,8 @@ class LocalRunner:
             self._single_jobs.remove(task.claim)
         executed = job_task.workflow.jobs[0]
         outcome = executed.outcome
+        if outcome.must_repeat:
+            raise TryLater(outcome.reason)
         if outcome.tolerated and isinstance(executed.planned.continue_on_error, Expr):
             # Other peers only see a literal `continue-on-error`, so an expression must be applied here.
             outcome = JobOutcome("success", f"failure allowed by continue-on-error: {outcome.reason}", outcome.outputs)

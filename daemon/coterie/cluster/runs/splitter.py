@@ -15,7 +15,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.authority.trust import get_declared_origin
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE, Suite, assign_suites, find_suites
+from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE, Suite, SuiteHistory, assign_suites, find_suites
 from coterie_protocols.workflow.planning.task_specs import WHOLE_RUN
 
 RUNS_SEARCHED_MAX: Final = 10
@@ -24,7 +24,7 @@ WAIT_S_MAX: Final = 3.0
 _BRANCH_EVENTS: Final = frozenset({"push", "schedule", "workflow_dispatch"})
 """Other events can test the code of a pull request."""
 
-Durations = dict[str, dict[str, int]]
+Durations = dict[str, SuiteHistory]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,8 @@ class Splitter:
             for run in list(islice(self._iter_trusted_runs(op, submission.git.default_branch), RUNS_SEARCHED_MAX)):
                 if wanted := [suite for suite in wanted if suite.id not in durations]:
                     durations = await self._read_durations(run, wanted) | durations
-        splits = assign_suites(suites, durations)
-        return replace(op, plan=self.blobs.put(encode_submission(replace(submission, splits=splits))))
+        submission = assign_suites(submission, suites, durations)
+        return replace(op, plan=self.blobs.put(encode_submission(submission)))
 
     def _iter_trusted_runs(self, op: Submit, default_branch: str) -> Iterator[Run]:
         """Yield the workflow's finished runs on the default branch or the run's own ref, newest first.
@@ -93,6 +93,5 @@ class Splitter:
                 continue
             for tests in (item.tests for jobs in records if not isinstance(jobs, str) for item in jobs):
                 if tests and tests.suite and (has_passed or not tests.durations):
-                    known = durations.setdefault(tests.suite, {})
-                    known |= {path: min(ms, known.get(path, ms)) for path, ms in tests.durations.items()}
+                    durations.setdefault(tests.suite, SuiteHistory()).add(tests)
         return durations

@@ -95,7 +95,8 @@ class JobTests:
     """The numbers of tests in a job's reports, and the first `failures`. `problem` says why some may be missing.
 
     `passed_ids` has the result of `compute_test_id` for each test that passed, separated by spaces. A shard also has
-    the ID of its `suite`, and the `durations` of its test files in milliseconds.
+    the ID of its `suite`, the `durations` of its test files in milliseconds, and in `skip_ids` an ID for each skipped
+    test and its reason.
     """
 
     passed: int
@@ -106,6 +107,7 @@ class JobTests:
     passed_ids: str = ""
     suite: str = ""
     durations: Mapping[str, int] = field(default_factory=dict[str, int])
+    skip_ids: str = ""
 
 
 def compute_test_id(suite: str, name: str) -> str:
@@ -153,7 +155,8 @@ def encode_steps(jobs: Iterable[JobSteps]) -> bytes:
 
 
 def encode_tests(tests: JobTests) -> dict[str, object]:
-    return {name: value for name, value in asdict(tests).items() if tests.suite or name not in ("suite", "durations")}
+    omitted = () if tests.suite else ("suite", "durations", "skip_ids")
+    return {name: value for name, value in asdict(tests).items() if name not in omitted}
 
 
 def _encode_step(step: StepRecord) -> dict[str, object]:
@@ -220,7 +223,8 @@ def _decode_tests(value: object) -> JobTests:
     durations = fields.mapping(
         "durations", TEST_FILES_MAX, lambda ms: Fields({"duration": ms}, "tests").integer("duration", 0, TEST_MS_MAX)
     )
-    return JobTests(passed, failed, skipped, failures, problem, ids, suite, durations)
+    skip_ids = fields.optional_text("skip_ids", TESTS_MAX * (TEST_ID_CHARS + 1)) or ""
+    return JobTests(passed, failed, skipped, failures, problem, ids, suite, durations, skip_ids)
 
 
 def _decode_failed_test(value: object) -> FailedTest:

@@ -34,6 +34,7 @@ from coterie_protocols.workflow.model import (
     Trigger,
 )
 from coterie_protocols.workflow.planning.calls import CALLED_WORKFLOWS_MAX
+from coterie_protocols.workflow.planning.splits import ASSIGNED_CHARS_MAX
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.sealed_secrets import SEALED_CHARS_MAX
 from coterie_protocols.workflow.syntax.steps import STEPS_MAX
@@ -117,6 +118,7 @@ def parse_submission_untrusted(value: object) -> Submission:
         approvers=fields.mapping("approvers", ENTRIES_MAX, lambda peers: tuple(map(PeerId, _parse_strings(peers)))),
         options=_parse_options(fields.raw("options")) if fields.has("options") else DEFAULT_OPTIONS,
         splits=fields.mapping("splits", JOBS_MAX, _parse_shards),
+        known_skips=fields.string_map("known_skips", JOBS_MAX, ASSIGNED_CHARS_MAX),
     )
 
 

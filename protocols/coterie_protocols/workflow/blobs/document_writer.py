@@ -35,6 +35,7 @@ TRIGGER_FILTERS: Final = (
 def serialize_submission(submission: Submission) -> JsonObject:
     approvers: JsonObject = {environment: list(peers) for environment, peers in submission.approvers.items()}
     shared_secrets: JsonObject = {environment: list(names) for environment, names in submission.shared_secrets.items()}
+    known_skips: JsonObject = dict(submission.known_skips)
     splits: JsonObject = {
         suite: {job: list(files) for job, files in shards.items()} for suite, shards in submission.splits.items()
     }
@@ -52,6 +53,7 @@ def serialize_submission(submission: Submission) -> JsonObject:
         **({"approvers": approvers} if approvers else {}),
         **({"options": _serialize_options(submission.options)} if submission.options != DEFAULT_OPTIONS else {}),
         **({"splits": splits} if splits else {}),
+        **({"known_skips": known_skips} if known_skips else {}),
     }
 
 

@@ -2,6 +2,7 @@
 
 A shard skips the files of the other shards, and runs everything else. A test is therefore lost only if its file's shard
 does not run, would not run that test anyway, or has another assignment. A job is split only if the plan rules that out.
+The plan cannot tell what a script does, so a shard also checks its own report.
 """
 
 import hashlib
@@ -10,13 +11,13 @@ import json
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import astuple, dataclass, replace
+from dataclasses import astuple, dataclass, field, replace
 from itertools import groupby
 from typing import Final, cast
 
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import UserError, format_truncated_list
 from coterie_protocols.names import CALL_SEPARATOR, qualify_name
-from coterie_protocols.scheduling.tasks.step_records import TEST_FILES_MAX, TEST_TEXT_CHARS_MAX
+from coterie_protocols.scheduling.tasks.step_records import TEST_FILES_MAX, TEST_TEXT_CHARS_MAX, JobTests
 from coterie_protocols.workflow.context_paths import find_expression_paths
 from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.template import OPEN, split_template, to_condition_source
@@ -30,10 +31,11 @@ SKIP_VARIABLE: Final = re.compile(r"COTERIE_(PYTEST|VITEST|JEST)_SKIP")
 FILE_OVERHEAD_MS: Final = 50
 """The time to load a file, which test times omit."""
 ASSIGNED_CHARS_MAX: Final = 1_000_000
-"""The total length of the paths in a plan. Further suites are not divided."""
+"""The total length of the paths and known skips in a plan. Further suites are not divided."""
 CALLS_MAX: Final = 32
 """The calls of reusable workflows that are planned early to find suites. A matrix can multiply them."""
 _PER_SHARD: Final = re.compile(rf"matrix|matrix\.{SHARD_KEY}(\..*)?|strategy(\.job-index)?", re.IGNORECASE)
+_FROM_STEPS: Final = re.compile(r"(steps|env)(\..*)?", re.IGNORECASE)
 _PER_TASK: Final = re.compile(r"needs(\..*)?|github(\.run_attempt)?", re.IGNORECASE)
 """The context paths for which the tasks of a called workflow can see different values."""
 
@@ -57,6 +59,20 @@ class Shard:
     suite: str
     own: tuple[str, ...]
     skipped: tuple[str, ...]
+    known_skips: str = ""
+
+
+@dataclass(slots=True)
+class SuiteHistory:
+    """What the shards of a suite have reported in one run."""
+
+    durations: dict[str, int] = field(default_factory=dict[str, int])
+    skip_ids: set[str] = field(default_factory=set[str])
+
+    def add(self, tests: JobTests) -> None:
+        for path, ms in tests.durations.items():
+            self.durations[path] = min(ms, self.durations.get(path, ms))
+        self.skip_ids.update(tests.skip_ids.split())
 
 
 def find_suites(submission: Submission) -> list[Suite]:
@@ -107,6 +123,8 @@ def find_obstacle(job: PlannedJob) -> str:
     parts = [job.defaults, job.container, *job.services.values(), *(replace(step, name=None) for step in steps)]
     if _reads(_PER_SHARD, [job.env, conditions, [astuple(part) for part in parts if part]]):
         return "the shards might run different tests, because the job reads `matrix.shard` in or before this step"
+    if steps[-1].if_ and (_reads(_FROM_STEPS, conditions[-1]) or "hashfiles" in conditions[-1].lower()):
+        return "a shard might skip this step, because its `if` depends on what earlier steps have done"
     return ""
 
 
@@ -127,14 +145,22 @@ def _iter_strings(value: object) -> Iterator[str]:
             yield from _iter_strings(item)
 
 
-def assign_suites(suites: Sequence[Suite], durations: Mapping[str, Mapping[str, int]]) -> dict[str, Assignment]:
-    """Return the `splits` of a plan. `durations` has the milliseconds of each file, by suite."""
-    splits, chars = dict[str, Assignment](), 0
+def assign_suites(submission: Submission, suites: Sequence[Suite], history: Mapping[str, SuiteHistory]) -> Submission:
+    """Return the submission with its `splits` and `known_skips`, given what is known of each suite by its ID."""
+    splits: dict[str, Assignment] = {}
+    known_skips: dict[str, str] = {}
+    chars = 0
     for suite in suites:
-        known = durations.get(suite.id, {}) if len(suite.shards) > 1 else {}
-        chars += sum(map(len, known))
-        splits[suite.id] = assign_files(suite.shards, known if chars <= ASSIGNED_CHARS_MAX else {})
-    return splits
+        splits[suite.id] = assign_files(suite.shards, {})
+        if suite.id not in history or len(suite.shards) == 1:
+            continue
+        known = history[suite.id]
+        skip_ids = " ".join(sorted(known.skip_ids))
+        chars += sum(map(len, known.durations)) + len(skip_ids)
+        if chars <= ASSIGNED_CHARS_MAX:
+            splits[suite.id] = assign_files(suite.shards, known.durations)
+            known_skips[suite.id] = skip_ids
+    return replace(submission, splits=splits, known_skips=known_skips)
 
 
 def assign_files(shards: Sequence[str], durations: Mapping[str, int]) -> Assignment:
@@ -159,11 +185,26 @@ def is_plain_path(path: str) -> bool:
     return is_normal and path.isprintable() and path == path.strip() and len(path) <= TEST_TEXT_CHARS_MAX
 
 
-def find_shard(splits: Mapping[str, Assignment], job: str, matrix: Collection[str]) -> Shard | None:
+def find_shard(
+    splits: Mapping[str, Assignment], job: str, matrix: Collection[str], known_skips: Mapping[str, str]
+) -> Shard | None:
     """Return a job's part of its suite, provided that all of the suite's shards are among the job IDs in `matrix`."""
     for suite, assignment in splits.items():
         if job in assignment and assignment.keys() <= set(matrix):
             own = set(assignment[job])
             ranked = sorted((rank, path) for files in assignment.values() for rank, path in enumerate(files))
-            return Shard(suite, assignment[job], tuple(dict.fromkeys(path for _, path in ranked if path not in own)))
+            skipped = tuple(dict.fromkeys(path for _, path in ranked if path not in own))
+            return Shard(suite, assignment[job], skipped, known_skips.get(suite, ""))
     return None
+
+
+def explain_missing_share(shard: Shard, existing: Collection[str], tests: JobTests | None) -> str:
+    """Return why a shard's report does not show that it ran its share, or "". `existing` has its files that exist."""
+    if tests is None:
+        return "the shard wrote no JUnit report"
+    missing = [path for path in shard.own if path in existing and path not in tests.durations]
+    if missing:
+        return f"the shard's report lacks {format_truncated_list(missing)}"
+    if not set(shard.known_skips.split()).issuperset(tests.skip_ids.split()):
+        return "the shard skipped tests that were not skipped when the durations were recorded"
+    return ""

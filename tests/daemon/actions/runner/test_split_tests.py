@@ -1,6 +1,7 @@
 """Real test runners skip exactly the files of the other shards, and their reports yield the durations."""
 
 import json
+import re
 import subprocess
 import sys
 from dataclasses import replace
@@ -9,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.reports.durations import FileDurations
+from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.tasks.step_records import TEST_MS_MAX, JobTests, decode_steps_untrusted
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.planning.splits import assign_suites, find_suites
+from coterie_protocols.workflow.planning.splits import SuiteHistory, assign_suites, find_suites
 from support.container_engine import IMAGE, require_container_engine
 from support.reuse_harness import Inputs, Machine
 from support.runner_harness import RunnerHarness
@@ -38,12 +40,19 @@ def make_shard(harness: RunnerHarness, workflow: str, shard: int, files: dict, d
     task = harness.make_task(workflow, f"t ({shard})", source=harness.store_tree(files))
     submission = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
     (suite,) = find_suites(submission)
-    plan = encode_submission(replace(submission, splits=assign_suites([suite], {suite.id: durations})))
+    plan = encode_submission(assign_suites(submission, [suite], {suite.id: SuiteHistory(durations)}))
     return replace(task, plan=harness.blobs.put(plan))
 
 
-async def run_shard(harness: RunnerHarness, workflow: str, shard: int, files: dict, durations: dict) -> JobTests:
-    result = await harness.run(task := make_shard(harness, workflow, shard, files, durations), JOB_S_MAX)
+async def run_shard(
+    harness: RunnerHarness, workflow: str, shard: int, files: dict, durations: dict, *, is_repeated: bool = False
+) -> JobTests:
+    task = make_shard(harness, workflow, shard, files, durations)
+    if is_repeated:
+        with pytest.raises(TryLater, match="runs again and skips nothing"):
+            await harness.run(task, JOB_S_MAX)
+        task = replace(task, attempt=2)
+    result = await harness.run(task, JOB_S_MAX)
     assert result.status == "success", harness.log.text
     (job,) = decode_steps_untrusted(harness.blobs.read_bytes(result.steps))
     assert [job.tests.suite] == [*decode_submission_untrusted(harness.blobs.read_bytes(task.plan)).splits]
@@ -85,7 +94,7 @@ async def test_javascript(tmp_path: Path, packages: str) -> None:
     workspaces = make_workflow({**step, "run": f"for package in a b; do (cd $package && {step['run']}); done"})
     tests = {f"sub/{name}/{name}.test.js": "test('it', () => {});" for name in "ab"}
     files = tests | {f"sub/{name}/package.json": "{}" for name in "ab"}
-    assert (await run_shard(harness, workspaces, 1, files, dict.fromkeys(tests, 1))).passed == 2
+    assert (await run_shard(harness, workspaces, 1, files, dict.fromkeys(tests, 1), is_repeated=True)).passed == 2
 
 
 @pytest.mark.slow
@@ -106,31 +115,81 @@ async def test_a_shard_whose_files_are_gone_skips_nothing(tmp_path: Path) -> Non
     ],
 )
 async def test_a_shard_that_is_left_without_tests_runs_all(tmp_path: Path, own: str) -> None:
-    workflow = make_workflow({"run": f"{PYTEST} -k 'not slow'", "env": PYTEST_ENV})
+    workflow = make_workflow({"run": f"mkdir reports; {PYTEST} -k 'not slow'", "env": PYTEST_ENV})
     files, durations = (
         {"sub/test_own.py": own, "sub/test_a.py": "def test(): pass"},
         {"sub/test_own.py": 900, "sub/test_a.py": 1},
     )
-    assert (await run_shard(RunnerHarness(tmp_path), workflow, 1, files, durations)).passed == 1
+    assert (await run_shard(RunnerHarness(tmp_path), workflow, 1, files, durations, is_repeated=True)).passed == 1
+
+
+def write_report(file: str, result: str = "") -> str:
+    return f"""echo '<testsuite><testcase classname="{file}" name="t">{result}</testcase></testsuite>' > junit.xml"""
+
+
+def make_scripted_shard(harness: RunnerHarness, script: str, shard: int = 1, **keys: object):
+    """The first shard owns a.js and a file that was deleted. The second owns b.js."""
+    workflow = json.loads(make_workflow({"run": f"echo be''gun $COTERIE_JEST_SKIP; {script}", **keys}))
+    for condition in ("success", "failure", "always"):
+        workflow["jobs"]["t"]["steps"].append({"if": f"{condition}()", "run": f"echo on {condition}"})
+    durations = {"sub/a.js": 2, "sub/b.js": 2, "sub/gone.js": 1}
+    return make_shard(harness, json.dumps(workflow), shard, {"sub/a.js": "", "sub/b.js": ""}, durations)
 
 
 @pytest.mark.parametrize(
-    ("script", "fencing_token", "starts"),
+    ("script", "reason"),
     [
-        ("exit 1", None, 1),
-        ("exit 5", None, 1),
-        ("echo 'No tests found, exiting with code 1'; exit 1", None, 2),
-        ("echo 'No tests found, exiting with code 1'; exit 1", 7, 1),
+        ("true", "no JUnit report"),
+        ("exit 5", "no JUnit report"),
+        (write_report("b.js"), "lacks sub/a.js"),
+        (f"rm a.js; {write_report('b.js')}", "lacks sub/a.js"),
+        (write_report("a.js", "<skipped/>"), "skipped tests"),
+        (f"{write_report('a.js')}; exit 1", "none of its tests did"),
     ],
-    ids=["failed test", "status of another runner", "empty suite", "protected job"],
 )
-async def test_a_failure_that_splitting_did_not_cause_stands(
-    tmp_path: Path, script: str, fencing_token: int | None, starts: int
-) -> None:
-    harness, workflow = RunnerHarness(tmp_path), make_workflow({"run": f"echo be''gun $COTERIE_JEST_SKIP; {script}"})
-    task = make_shard(harness, workflow, 1, {"sub/a.js": "", "sub/b.js": ""}, {"sub/a.js": 2, "sub/b.js": 1})
-    result = await harness.run(replace(task, fencing_token=fencing_token), JOB_S_MAX)
-    assert (result.status, harness.log.text.count("begun")) == ("failure", starts)
+async def test_a_shard_that_misses_its_share_has_no_result(tmp_path: Path, script: str, reason: str) -> None:
+    harness = RunnerHarness(tmp_path)
+    with pytest.raises(TryLater, match=reason):
+        await harness.run(make_scripted_shard(harness, script))
+    assert [line for line in harness.log.lines if line.startswith("on ")] == ["on always"]
+
+
+@pytest.mark.parametrize("script", [f"{write_report('b.js', '<failure/>')}; exit 1", "sleep 1000"])
+async def test_a_tolerated_failure_does_not_excuse_a_missing_share(tmp_path: Path, script: str) -> None:
+    harness = RunnerHarness(tmp_path)
+    with pytest.raises(TryLater, match="runs again"):
+        await harness.run(make_scripted_shard(harness, script, **{"continue-on-error": True, "timeout-minutes": 0.005}))
+
+
+@pytest.mark.parametrize(
+    ("script", "changes"),
+    [
+        (f"{write_report('a.js', '<failure/>')}; echo no tests ran; exit 5", {}),
+        (f"{write_report('new.js', '<error/>')}; exit 1", {}),
+        ("exit 1", {"attempt": 2}),
+        ("exit 1", {"fencing_token": 7}),
+    ],
+    ids=["failed test", "failed test and missing file", "empty suite", "protected job"],
+)
+async def test_a_failure_that_splitting_did_not_cause_stands(tmp_path: Path, script: str, changes: dict) -> None:
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run(replace(make_scripted_shard(harness, script), **changes))
+    assert result.status == "failure"
+    assert harness.log.text.count("begun") == 1
+
+
+async def test_shards_that_share_a_task_skip_nothing(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
+    task = make_scripted_shard(harness, 'test -z "$COTERIE_JEST_SKIP"')
+    assert (await harness.run(replace(task, placement="run", task="run"))).status == "success", harness.log.text
+
+
+async def test_shards_get_different_arguments(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
+    for shard, file in ((1, "a.js"), (2, "b.js")):
+        assert (await harness.run(make_scripted_shard(harness, write_report(file), shard))).status == "success"
+    first, second = re.findall(r"begun .*/(.+)", harness.log.text)
+    assert first != second
 
 
 async def test_only_the_step_that_asks_provides_durations(tmp_path: Path) -> None:

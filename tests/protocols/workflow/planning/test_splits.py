@@ -1,17 +1,25 @@
 """Guarantee: splitting a job's tests loses none, whatever its matrix, its history and its machines."""
 
 import json
-from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coterie_protocols.scheduling.tasks.step_records import JobTests
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import RunOptions, Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.planning.run_options import will_run
-from coterie_protocols.workflow.planning.splits import CALLS_MAX, assign_files, assign_suites, find_shard, find_suites
+from coterie_protocols.workflow.planning.splits import (
+    CALLS_MAX,
+    SuiteHistory,
+    assign_files,
+    assign_suites,
+    explain_missing_share,
+    find_shard,
+    find_suites,
+)
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 TEST = {"run": "pytest ${COTERIE_PYTEST_SKIP:+@$COTERIE_PYTEST_SKIP}"}
@@ -39,6 +47,7 @@ def list_shards(submission: Submission) -> list[list[str]]:
     ("job", "suites"),
     [
         (make_job(), [["t (1)", "t (2)"]]),
+        (make_job(steps=[{"run": "npm ci", "if": "!steps.a.outputs.hit"}, TEST]), [["t (1)", "t (2)"]]),
         (make_job({"Shard": [1, 1, {"a": "b"}]}), [["t (1)", "t (1) #2", "t (b)"]]),
         (make_job({"py": ["a", "b"], "shard": [1, 2], "exclude": [{"py": "b", "shard": 1}]}),
          [["t (a, 1)", "t (a, 2)"], ["t (b, 2)"]]),
@@ -67,6 +76,9 @@ def test_only_jobs_that_differ_in_nothing_but_the_shard_share_a_suite(job: dict,
         make_job(steps=[{**TEST, "if": "${{ strategy.job-index == 0 }}"}]),
         make_job(steps=[{**TEST, "working-directory": "${{ matrix['shard'] }}"}]),
         make_job(steps=[{"uses": "a/b@v1", "with": {"all": "${{ toJSON(matrix) }}"}}, TEST]),
+        make_job(steps=[{"id": "a", "run": "true"}, {**TEST, "if": "steps.a.outputs.cache-hit != 'true'"}]),
+        make_job(steps=[{**TEST, "if": "${{ !env.PASSED }}"}]),
+        make_job(steps=[{**TEST, "if": "hashFiles('passed') == ''"}]),
         make_job(env={"PART": SHARD}),
         make_job(container=f"image:{SHARD}"),
         make_job(services={"db": {"image": "db", "env": {"PART": SHARD}}}),
@@ -97,7 +109,7 @@ def test_only_the_first_calls_are_searched() -> None:
 
 
 def test_a_shard_skips_nothing_if_another_is_missing_from_its_matrix() -> None:
-    assert find_shard({"s": {"t (1)": ("a",), "t (2)": ("b",)}}, "t (1)", ["t (1)", "t (3)"]) is None
+    assert find_shard({"s": {"t (1)": ("a",), "t (2)": ("b",)}}, "t (1)", ["t (1)", "t (3)"], {}) is None
 
 
 def test_files_are_divided_by_duration_and_no_shard_is_empty() -> None:
@@ -123,26 +135,26 @@ FATES = st.sampled_from(["passes", "passes", "fails", "is lost", "passes on an o
 @given(st.data())
 def test_every_file_runs_in_a_shard_that_passed(data: st.DataObject) -> None:
     """Each commit changes the files and the matrix. Shards fail and are repeated, and report any durations at all."""
-    history: dict[str, dict[str, int]] = {}
+    history: dict[str, SuiteHistory] = {}
     files = data.draw(st.sets(PATHS, max_size=10))
     for _ in range(3):
         files ^= data.draw(st.sets(PATHS | st.sampled_from(sorted(files) or ["a"]), max_size=3))
         submission = plan(make_job(data.draw(MATRICES)), RunOptions(matrix=data.draw(SELECTIONS)))
-        blob = encode_submission(replace(submission, splits=assign_suites(find_suites(submission), history)))
+        blob = encode_submission(assign_suites(submission, find_suites(submission), history))
         matrix = [job for job in submission.plan.jobs if job.job == "t"]
         pending, covered = [job for job in matrix if will_run(job, submission.options)], dict[str, set[str]]()
         for attempt in range(3):
             for job in list(pending):
                 fate = data.draw(FATES) if attempt < 2 else "passes"
                 splits = {} if "older" in fate else decode_submission_untrusted(blob).splits
-                shard = find_shard(splits, job.id, [other.id for other in matrix])
+                shard = find_shard(splits, job.id, [other.id for other in matrix], {})
                 skipped = shard.skipped if shard else ()
                 ran = {file for file in files if not any(f"{file}/".startswith(f"{path}/") for path in skipped)}
                 assert not shard or not skipped or not set(skipped).issuperset(shard.own)
                 if shard and fate != "is lost":
                     reported = data.draw(st.sets(PATHS, max_size=2)) | ran
                     times = {file: data.draw(st.integers(0, 999)) for file in sorted(reported)}
-                    history.setdefault(shard.suite, {}).update(times)
+                    history.setdefault(shard.suite, SuiteHistory()).durations.update(times)
                 if fate.startswith("passes"):
                     pending.remove(job)
                     covered.setdefault(json.dumps({**job.matrix, "shard": 0}), set()).update(ran)
@@ -150,3 +162,38 @@ def test_every_file_runs_in_a_shard_that_passed(data: st.DataObject) -> None:
                 blob = encode_submission(submission)
         assert not pending
         assert all(ran == files for ran in covered.values())
+
+
+BEHAVIORS = st.sampled_from(["honest", "no report", "runs nothing", "skips a test", "replays"])
+
+
+@given(st.data())
+def test_a_shard_that_misses_its_share_is_repeated(data: st.DataObject) -> None:
+    """Each file has one test, whose ID is the file's name. A repeated shard runs all of them."""
+    names = st.sets(st.sampled_from("abcdef"), min_size=1)
+    recorded = data.draw(names)
+    files = data.draw(names)
+    always_skipped = {"a"} & recorded & files
+    submission = plan(make_job({"shard": [1, 2, 3]}))
+    [suite] = find_suites(submission)
+    history = {suite.id: SuiteHistory(dict.fromkeys(recorded, 1), always_skipped)}
+    submission = decode_submission_untrusted(encode_submission(assign_suites(submission, [suite], history)))
+    executed: set[str] = set()
+    previous = None
+    for job in data.draw(st.permutations(suite.shards)):
+        shard = find_shard(submission.splits, job, suite.shards, submission.known_skips)
+        if files.isdisjoint(shard.own):  # it is not told to skip
+            executed |= files
+            continue
+        behavior = data.draw(BEHAVIORS)
+        selected = files - set(shard.skipped) if behavior in ("honest", "skips a test") else set()
+        skipped = selected & always_skipped
+        if behavior == "skips a test":
+            skipped.add(data.draw(st.sampled_from(sorted(selected))))
+        executed |= selected - skipped
+        report = JobTests(0, 0, 0, durations=dict.fromkeys(selected, 1), skip_ids=" ".join(skipped))
+        previous = {"no report": None, "replays": previous}.get(behavior, report)
+        if explain_missing_share(shard, files, previous):
+            assert behavior != "honest"
+            executed |= files
+    assert executed >= files - always_skipped

@@ -122,6 +122,8 @@ class JobConfig:
     trace: JobTrace = field(default_factory=JobTrace)
     token_secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     shard: Shard | None = None
+    is_whole_task: bool = False
+    """Whether a new attempt of the task would repeat no other job."""
 
     def with_token(self, token: str) -> "JobConfig":
         """Return the configuration with the job's token in all secrets that refer to it."""

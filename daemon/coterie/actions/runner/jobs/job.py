@@ -16,6 +16,7 @@ from coterie.actions.runner.jobs.job_state import JobResources, JobRuntimeState
 from coterie.actions.runner.jobs.runner_settings import JobLimits
 from coterie.actions.runner.output.step_records import StepOutput, StepResult
 from coterie.actions.runner.steps.background_steps import BackgroundSteps
+from coterie.actions.runner.steps.shard_check import require_share
 from coterie.actions.runner.steps.step_context import StepContext, StepDebugger, format_raw_title
 from coterie.actions.runner.steps.step_run import evaluate_boolean, evaluate_timeout_minutes, run_step
 from coterie.actions.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
@@ -65,6 +66,8 @@ class JobRun:
         outcome = self._build_outcome()
         outcome.environment_url = self._evaluate_environment_url()
         outcome.tests = await trio.to_thread.run_sync(state.reports.collect, state.masker, abandon_on_cancel=True)
+        if state.missing_share:
+            return require_share(state, outcome)
         return outcome
 
     def _create_context(self) -> StepContext:

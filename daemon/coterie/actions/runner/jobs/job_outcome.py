@@ -16,3 +16,5 @@ class JobOutcome:
     tolerated: bool = False
     tests: JobTests | None = None
     environment_url: str = ""
+    must_repeat: bool = False
+    """Whether the attempt has no result, because a shard did not run its share."""

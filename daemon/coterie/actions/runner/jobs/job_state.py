@@ -109,6 +109,8 @@ class JobRuntimeState:
         """The job's background steps. Set only while steps are running."""
         self.timeouts = Timeouts()
         self.reports = ReportSearch(config.workspace, config.shard.suite if config.shard else "")
+        self.missing_share = ""
+        """Why a shard may not have run the tests that the other shards skip."""
         self.step_lines = StepLines()
         self.step_numbers = count(1)
         self._path: list[str] = []

@@ -53,6 +53,8 @@ class ReportReader:
         self._failed: dict[str, FailedTest | None] = {}
         """By suite and name, which a NUL separates. Only the first FAILED_TESTS_MAX have a description."""
         self._skipped = self._bytes = self._elements = self._depth = 0
+        self.skip_ids: set[str] = set()
+        """Identifies each skipped test together with its reason, in the reports that provide durations."""
         self._problems: list[str] = []
         self._key = self._outcome = self._message = ""
         self._text: list[str] = []
@@ -131,6 +133,8 @@ class ReportReader:
             self._passed.append(self._key)
         elif self._outcome == "skipped":
             self._skipped += 1
+            if self._durations and len(self.skip_ids) < TESTS_MAX:
+                self.skip_ids.add(compute_test_id(self._masker.mask(self._key), self._masker.mask(self._message)))
         elif self._key not in self._failed:
             self._failed[self._key] = self._describe_failure() if len(self._failed) < FAILED_TESTS_MAX else None
         self._key = ""

@@ -82,6 +82,8 @@ class ReportSearch:
 
     def collect(self, masker: Masker) -> JobTests | None:
         """Return the results in the job's reports, or None if there are none. This call blocks."""
+        self._sources.clear()
+        self._problems.clear()
         reader = durations = None
         for path, file in self._open_reports():
             from coterie.actions.runner.reports.junit import ReportReader  # lazy: most jobs have no reports
@@ -91,12 +93,14 @@ class ReportSearch:
                 durations = durations or FileDurations(str(self._workspace.source), self._sources)
                 durations.start_report(path)
             reader.read(os.path.basename(path), file, durations if is_timed else None)
-        results = reader.build_results(self._problems) if reader else None
-        if results is None or durations is None:
+        if reader is None:
+            return None
+        results = reader.build_results(self._problems)
+        if durations is None:
             return results
         files = durations.build_results().items()
         shown = {path: ms for path, ms in files if is_plain_path(path) and not masker.reveals_secret(path)}
-        return replace(results, suite=self._suite, durations=shown)
+        return replace(results, suite=self._suite, durations=shown, skip_ids=" ".join(sorted(reader.skip_ids)))
 
     def _open_reports(self) -> Iterator[tuple[str, BinaryIO]]:
         root = self._workspace.root.parent.resolve() / self._workspace.root.name

@@ -77,6 +77,7 @@ class RunExecutionRequest:
     tokens: "TokenIssuer | None" = None
     reuse: "JobReuse | None" = None
     competes: Callable[[MatrixJob], bool] = lambda _: True
+    is_single_job: bool = False
 
 
 class WorkflowRun(JobEvaluator):
@@ -147,7 +148,9 @@ class WorkflowRun(JobEvaluator):
     def _build_job_request(self, job: MatrixJob, config: JobConfig, log: LogWriter) -> JobRequest:
         if splits := job.workflow.submission.splits:
             matrix = [job.workflow.prefix + other.id for other in job.workflow.planned[job.planned.job]]
-            config = replace(config, shard=find_shard(splits, job.id, matrix))
+            shard = find_shard(splits, job.id, matrix, job.workflow.submission.known_skips)
+            is_whole_task = self._request.is_single_job and job.workflow.caller is None
+            config = replace(config, shard=shard, is_whole_task=is_whole_task)
         return JobRequest(
             config=config,
             job=self._request.adapt(add_environment(job.planned, job.workflow.submission.options)),

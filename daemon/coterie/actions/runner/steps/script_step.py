@@ -6,7 +6,6 @@ Source: actions/runner, src/Runner.Worker/Handlers/ScriptHandler.cs and ScriptHa
 import os
 import shlex
 from collections.abc import Callable
-from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from pathlib import Path
@@ -16,13 +15,12 @@ import trio
 
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.steps.environment_files import PATH_BYTES_MAX
-from coterie.actions.runner.steps.skipped_files import build_skip_variables, run_shard
+from coterie.actions.runner.steps.skipped_files import split_step
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
 from coterie.actions.sandbox.image_programs import find_image_program
 from coterie.actions.sandbox.isolation.job_processes import JobCommand
-from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE
 
 _ARGUMENTS: Final = {
     "bash": "--noprofile --norc -e -o pipefail {0}",
@@ -61,11 +59,8 @@ async def run_script(step: StepContext) -> None:
     command = await _prepare_command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
     await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))
     cwd = resolve_working_directory(step, directory)
-    is_split = SKIP_VARIABLE.search(definition.run or "") is not None
-    variables = await build_skip_variables(step) if is_split else {}
-    run = partial(run_shard, step, variables) if variables else None
-    with step.job.reports.watch_tests() if is_split and not step.scope.path else nullcontext():
-        await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error, run)
+    async with split_step(step) as variables:
+        await run_process(step, files, JobCommand(command.argv, {**env, **variables}, cwd), step.output.error)
 
 
 def resolve_working_directory(step: StepContext, evaluated: str) -> Path:

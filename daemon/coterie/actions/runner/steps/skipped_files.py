@@ -1,99 +1,86 @@
 """Tells the test runner of a shard which files to skip. Each argument matches exactly one absolute path."""
 
+import hashlib
 import json
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import accumulate
 from typing import Final
 
-import trio
-
 from coterie.actions.runner.files.exchange import UnexpectedFile
+from coterie.actions.runner.jobs.contexts import JobConfig
+from coterie.actions.runner.steps.shard_check import check_share, find_existing_files
 from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.job_processes import Exit, JobCommand
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.actions.sandbox.untrusted_files import open_guarded
-from coterie.actions.sandbox.workspace import Workspace
-from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE, find_obstacle
+from coterie_protocols.workflow.planning.splits import SKIP_VARIABLE, Shard, find_obstacle
 
 ARGUMENTS_BYTES_MAX: Final = 96 * 1024
 """Vitest's arguments, which npm joins into one. Further files run in every shard."""
 _NOT_PLANNED: Final = "only a submitted job is split, if its matrix has a `shard` key and is known at the start"
 _GLOB_SPECIAL: Final = re.compile(r"[^\w/.\-\x80-\U0010ffff]")
-_NO_TESTS: Final = re.compile(r"No test(s| files) found, exiting with code 1|no tests ran")
-"""What Jest, Vitest and pytest print. Only pytest has an exit code for it, which a wrapper may replace."""
-_PYTEST_NO_TESTS: Final = 5
 _JEST_FILTER: Final = """const skipped = new Set({paths});
 // Jest 30 expects paths, and earlier versions objects.
 module.exports = (paths) => ({{ filtered: paths.filter((p) => !skipped.has(p)).flatMap((p) => [p, {{ test: p }}]) }});
 """
 
 
-async def build_skip_variables(step: StepContext) -> dict[str, str]:
-    """Return the variables that a script asks for. One that is left unset skips nothing."""
-    job, variables = step.job, dict[str, str]()
-    shard, workspace = None if step.scope.path else job.config.shard, job.config.workspace
-    for name, runner in {match[0]: match[1] for match in SKIP_VARIABLE.finditer(step.use.step.run or "")}.items():
-        own, skipped = (
-            [path for path in paths if path.endswith(".py") == (runner == "PYTEST")]
-            for paths in ((shard.own, shard.skipped) if shard else ((), ()))
-        )
-        if shard is None:
-            step.write(f"No test file is skipped: {find_obstacle(job.definition) or _NOT_PLANNED}.")
-        elif job.config.task.fencing_token is not None:
-            step.write("No test file is skipped: the job is protected, so this step could not be repeated.")
-        elif not skipped:
-            step.write(
-                "No test file is skipped: no durations are recorded, or no other shard has the same matrix values."
-            )
-        elif not await trio.to_thread.run_sync(_has_any_file, workspace, own, abandon_on_cancel=True):
-            step.write("No test file is skipped: none of this shard's own files exists.")
-        else:
-            root = str(workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve())
-            if (container := job.resources.containers.job) is not None:
-                root = container.paths.to_container(str(workspace.source))
-            variables[name], count = _format_value(step, runner, [f"{root}/{path}" for path in skipped])
-            step.write(f"Test files with recorded durations: {len(own)} for this shard, {count} skipped.")
-    return variables
+@asynccontextmanager
+async def split_step(step: StepContext) -> AsyncGenerator[Mapping[str, str]]:
+    """Yield the variables that a script asks for, and check its reports afterwards. An unset variable skips nothing."""
+    job = step.job
+    runners = {match[0]: match[1] for match in SKIP_VARIABLE.finditer(step.use.step.run or "")}
+    if not runners:
+        yield {}
+        return
+    shard = job.config.shard
+    if shard is None or step.scope.path:
+        step.write(f"No test file is skipped: {find_obstacle(job.definition) or _NOT_PLANNED}.")
+        yield {}
+        return
+    variables: dict[str, str] = {}
+    for name, runner in runners.items():
+        if value := await _build_value(step, shard, runner):
+            variables[name] = value
+    async with AsyncExitStack() as stack:
+        if variables and job.resources.debugger is None:  # a debug run is not a result
+            await stack.enter_async_context(check_share(job, shard))
+        # This ends before the check, which reads only the reports that were written meanwhile.
+        stack.enter_context(job.reports.watch_tests())
+        yield variables
 
 
-async def run_shard(
-    step: StepContext, variables: Mapping[str, str], command: JobCommand, listener: OutputListener
-) -> Exit:
-    """Run a script with the skip `variables`, and again without them if it fails because no test is left.
-
-    Only the test runner knows which tests it selects. Accepting its failure would also pass a suite that has none.
-    """
-    is_empty = False
-
-    def search(text: str) -> str:
-        nonlocal is_empty
-        is_empty = is_empty or _NO_TESTS.search(text) is not None
-        return text
-
-    searching = replace(
-        listener,
-        on_line=lambda line: listener.on_line(search(line)),
-        on_block=lambda lines: listener.on_block(search(lines)),
-    )
-    exit_ = await step.job.run(replace(command, env={**command.env, **variables}), searching)
-    is_pytest = "COTERIE_PYTEST_SKIP" in variables
-    if exit_.ok or not (is_empty or (is_pytest and exit_.code == _PYTEST_NO_TESTS)):
-        return exit_
-    advice = "" if is_pytest else " If the step starts the runner in several packages, add --passWithNoTests."
-    step.write(f"The test runner found no tests for this shard, so the step runs again and skips nothing.{advice}")
-    return await step.job.run(command, listener)
+async def _build_value(step: StepContext, shard: Shard, runner: str) -> str:
+    own = _select_test_files(shard.own, runner)
+    skipped = _select_test_files(shard.skipped, runner)
+    if obstacle := await _find_skip_obstacle(step.job.config, own, skipped):
+        step.write(f"No test file is skipped: {obstacle}.")
+        return ""
+    workspace = step.job.config.workspace
+    root = str(workspace.job_source if workspace.has_fixed_paths else workspace.source.resolve())
+    if (container := step.job.resources.containers.job) is not None:
+        root = container.paths.to_container(str(workspace.source))
+    value, count = _format_value(step, runner, [f"{root}/{path}" for path in skipped])
+    step.write(f"Test files with recorded durations: {len(own)} for this shard, {count} skipped.")
+    return value
 
 
-def _has_any_file(workspace: Workspace, paths: Sequence[str]) -> bool:
-    root = workspace.root.parent.resolve() / workspace.root.name
-    for path in paths:
-        if file := open_guarded(workspace.source / path, root):
-            file.close()
-            return True
-    return False
+def _select_test_files(paths: Sequence[str], runner: str) -> list[str]:
+    return [path for path in paths if path.endswith(".py") == (runner == "PYTEST")]
+
+
+async def _find_skip_obstacle(config: JobConfig, own: Sequence[str], skipped: Sequence[str]) -> str:
+    if config.task.fencing_token is not None:
+        return "the job is protected, so it could not be repeated"
+    if not config.is_whole_task:
+        return "the job shares its task with other jobs, so it could not be repeated"
+    if config.task.attempt > 1:
+        return "only a job's first attempt skips files"
+    if not skipped:
+        return "no durations are recorded, or no other shard has the same matrix values"
+    if not await find_existing_files(config.workspace, own):
+        return "none of this shard's own files exists"
+    return ""
 
 
 def _format_value(step: StepContext, runner: str, paths: Sequence[str]) -> tuple[str, int]:
@@ -102,9 +89,11 @@ def _format_value(step: StepContext, runner: str, paths: Sequence[str]) -> tuple
         words = ["--exclude=" + _GLOB_SPECIAL.sub(lambda match: f"\\x{ord(match[0]):02x}", path) for path in paths]
         count = sum(size <= ARGUMENTS_BYTES_MAX for size in accumulate(len(word.encode()) + 3 for word in words))
         return " ".join(words[:count]), count
-    name = f"skip_{step.job.allocate_number()}{'.cjs' if runner == 'JEST' else '.txt'}"
     ignored = "".join(f"--ignore={path}\n" for path in paths)
     text = _JEST_FILTER.format(paths=json.dumps(paths)) if runner == "JEST" else ignored
+    # A task cache sees the arguments, but not the content of a file outside the workspace.
+    digest = hashlib.sha256(text.encode()).hexdigest()[:16]
+    name = f"skip_{step.job.allocate_number()}_{digest}{'.cjs' if runner == 'JEST' else '.txt'}"
     try:
         step.job.exchange.create(name, text.encode())
     except UnexpectedFile as error:

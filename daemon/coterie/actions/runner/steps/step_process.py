@@ -81,7 +81,7 @@ async def run_process(
         del step.effects.path[:-PATH_ENTRIES_MAX]
         files.remove()
     if not exit_.ok:
-        is_on_host = (run is None or step.use.step.run is not None) and job.resources.containers.job is None
+        is_on_host = run is None and job.resources.containers.job is None
         is_in_image = bool(job.config.workspace.image_root)
         missing = reader.missing_programs if is_on_host and not (is_in_image and reader.explanations) else {}
         hints = (*reader.explanations, *recommend_image(missing, job.definition.labels, is_in_image))
