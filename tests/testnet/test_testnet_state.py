@@ -15,6 +15,7 @@ from coterie.app.testnet.processes import find_process, stop_daemons
 from coterie.app.testnet.state import STATE_FILE, create_state, load_state
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 from coterie_protocols.errors import NotFound, UserError
+from support.git_repository import WorkTree
 
 REPOSITORY = Path(__file__).parents[2]
 
@@ -107,3 +108,9 @@ def test_remove_deletes_what_a_killed_job_has_left(tmp_path: Path) -> None:
     overlay_dir.chmod(0)
     state.remove()
     assert not state.dir.exists()
+
+
+def test_a_testnet_leaves_a_work_tree_clean(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "project")
+    create_state(work.directory / "lab", 1)
+    assert work.git("status", "--porcelain") == ""

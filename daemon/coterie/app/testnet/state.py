@@ -16,6 +16,8 @@ STATE_FILE = "testnet.json"
 CONFIG_FILE = "coterie.yaml"
 SCHEMA = "coterie.testnet-state/1"
 PEERS_MAX = 64
+_IGNORE_FILE = ".gitignore"
+_IGNORED = f"/{_IGNORE_FILE}\n/{CONFIG_FILE}\n/{STATE_FILE}\n"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +78,8 @@ class TestnetState:
             shutil.rmtree(self.socket_dir, ignore_errors=True)
         for name in (CONFIG_FILE, STATE_FILE):
             (self.dir / name).unlink(missing_ok=True)
+        if self.own_dir:
+            (self.dir / _IGNORE_FILE).unlink(missing_ok=True)
         if self.own_dir and not any(self.dir.iterdir()):
             self.dir.rmdir()
 
@@ -92,6 +96,8 @@ def create_state(directory: Path, peers: int) -> TestnetState:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         # Exclusive creation makes this file a lock against concurrent starts.
         os.close(os.open(directory / STATE_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        if own_dir:  # in a project, its files would turn every run into a trial run
+            (directory / _IGNORE_FILE).write_text(_IGNORED)
     except FileExistsError:
         raise UserError(
             f"a testnet already exists in {directory}",
