@@ -14,7 +14,7 @@ DESCRIPTIONS := $(VENV)/share/github/.installed
 # Tests in one file run on the same worker so that they share fixtures. There are more workers than CPUs, because
 # some of them are usually waiting for a daemon.
 WORKERS ?= $$(($$(nproc) + 2))
-PYTEST = $(BIN)/python -m pytest -q -rfEs -n $(WORKERS) --dist loadfile --no-loadscope-reorder
+PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 MYPY := $(BIN)/mypy
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-cache-dir -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \

@@ -35,7 +35,7 @@ REPOSITORY_CHAOS_OVERHEAD_S: Final = CHAOS_OVERHEAD_S + 90.0
 """The repository scenario also starts Gitea, and waits up to a minute for its statuses."""
 CHAOS_TEST: Final = "tests/namespaces/test_chaos.py"
 _MARKER: Final = re.compile(rb"mark[._]nightly")
-PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-rfEs")
+PYTEST: Final = (sys.executable, "-m", "pytest", "-q")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,6 @@
 """Real daemons for fault tests. Each runs `coterie up` in a separate process and is controlled through the CLI."""
 
+import atexit
 import json
 import os
 import signal
@@ -9,8 +10,9 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
-from tempfile import TemporaryFile
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import IO, Any
 
 import pytest
@@ -73,8 +75,9 @@ def make_isolated_env(home: Path) -> dict[str, str]:
     return env
 
 
-def run_coterie(*arguments: str | Path, socket: Path | None = None, home: Path = Path("/nonexistent")) -> ProcessResult:
+def run_coterie(*arguments: str | Path, socket: Path | None = None, home: Path | None = None) -> ProcessResult:
     """Run a `coterie` command in a separate process."""
+    home = home or _make_default_home()
     socket_options = ["--socket", str(socket)] if socket else []
     with TemporaryFile() as stdout, TemporaryFile() as stderr:
         command = ForkedCommand(
@@ -82,6 +85,14 @@ def run_coterie(*arguments: str | Path, socket: Path | None = None, home: Path =
         )
         code = command.wait(COMMAND_S_MAX)
         return ProcessResult(code, _read_text(stdout), _read_text(stderr))
+
+
+@cache
+def _make_default_home() -> Path:
+    """Without a home, commands would use the user's own state directory in /tmp."""
+    directory = TemporaryDirectory(prefix="coterie-tests-")
+    atexit.register(directory.cleanup)
+    return Path(directory.name)
 
 
 def _read_text(file: IO[bytes]) -> str:

@@ -77,7 +77,8 @@ class Demo:
         self._run_id = json.loads(output)["run"]
         self._submitted_at = time.monotonic()
         print()
-        say(f"Submitted {workflow.name} to {first.name}. The nearest free machine by Hamming distance claims each job:")
+        say(f"Submitted {workflow.name} to {first.name}. Every machine has a hash, and so does every attempt of a job.")
+        say("The machine that is nearest by Hamming distance claims the job, unless it is busy:")
 
     def kill_busy_machine(self) -> None:
         for run in self._follow_run(f"{VICTIM_JOB} to start"):
@@ -208,7 +209,7 @@ def main(workflow: Path = WORKFLOW) -> int:
         finally:
             if (directory / "testnet.json").exists():
                 demo.run_testnet_command("down")
-    print("\nNext, start machines of your own, and follow docs/start/tour.md:")
+    print("\nNext, start three machines that keep running until `coterie testnet down`:")
     print(f"  {os.path.relpath(PROGRAM)} testnet up")
     return 0
 
