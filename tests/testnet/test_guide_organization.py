@@ -56,6 +56,7 @@ def test_the_guide_works_on_github(
     root: Path = tmp_path_factory.mktemp("guide")
     with serve_forge(FakeForge()) as github, open_reader(root, action_url="", github={"interval_s": 5}) as reader:
         github.state.git_root = root / "git"
+        github.state.organization_secrets = {"NPM_TOKEN": "private"}
         repos = [github.state.push("acme/api", FILES, private=True)]
         repos.append(github.state.push("acme/app", FILES | STAYING, private=True))
         for name, value in github.get_environment().items():
@@ -109,6 +110,7 @@ def test_thirty_repositories_move_from_gitea(
         commit(f"{ADMIN}/template", FILES)
         names = ["app", "api", *(f"service-{number}" for number in range(28))]
         create("app")
+        gitea.request("PUT", "/orgs/acme/actions/secrets/NPM_TOKEN", {"data": "npm-value"})
         commit("acme/app", STAYING)
         assert list_disabled("app") == []
         for name in names[1:]:

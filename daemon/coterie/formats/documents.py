@@ -634,6 +634,7 @@ class PatternDocument(TypedDict):
     selected: NotRequired[dict[str, str]]
     removed: NotRequired[list[str]]
     notes: NotRequired[list[str]]
+    owner_secrets: NotRequired[list[str]]
     schema: Literal["coterie.repository-pattern/1"]
 
 

@@ -150,7 +150,9 @@ def repository_to_notes(repository: Repository) -> dict[str, str]:
 
 def removal_to_notes(repository: Repository) -> dict[str, str]:
     """Return the part of a record that outlasts the repository's removal."""
-    kept = ("name", "mode", "host_type", "full_name", *(("url",) if repository.host_type == "directory" else ()))
+    kept = ["name", "mode", "host_type", "full_name", "former_names"]
+    if repository.host_type == "directory":
+        kept.append("url")
     return {name: value for name, value in repository_to_notes(repository).items() if name in kept}
 
 

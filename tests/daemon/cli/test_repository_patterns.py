@@ -36,7 +36,11 @@ class ScriptedDaemon:
     def post(self, path: str, body: dict, timeout_s: float) -> dict:
         if path.endswith("/patterns"):
             self.patterns.append(body)
-            return {**asdict(PATTERN), "selected": {name: f"https://{name}" for name in NAMES}}
+            return {
+                **asdict(PATTERN),
+                "owner_secrets": ["KEY"],
+                "selected": {name: f"https://{name}" for name in NAMES},
+            }
         name = body["location"].removeprefix("https://")
         if name in self.broken and not body.get("dry_run"):
             raise UserError("the forge refused", "check the token")
@@ -100,7 +104,7 @@ def test_an_unattended_move_needs_the_secrets(daemon: ScriptedDaemon, repository
     result = repository("migrate", "acme/*", "--move", "--yes")
     assert (result.code, daemon.moved) == (2, set())
     assert [line.strip() for line in result.lines if "secret set" in line] == [
-        "coterie secret set KEY -r 'github.com/acme/*'  # used by 2 repositories",
+        "coterie secret set KEY -r 'github.com/acme/*'  # the organization's value, used by 2 repositories",
         f"coterie secret set KEY -r {NAMES[2]}",
     ]
     result = repository("migrate", "acme/*", "--move", "--yes", "--allow-unset-secrets", "--json")
@@ -149,3 +153,10 @@ def test_findings_that_differ_only_in_their_repository_are_grouped() -> None:
 
 def test_adding_a_pattern_names_the_secrets_that_other_pollers_lack(repository: Cli) -> None:
     assert "empty when another machine polls: OWN;" in repository("add", "acme/*", "--shared").err
+
+
+@pytest.mark.parametrize(("name", "environment"), [("DEPLOY_KEY", ""), ("KEY", "production")])
+def test_the_plan_keeps_a_secret_in_its_repositories(daemon, repository: Cli, name: str, environment: str) -> None:
+    daemon.secrets = [{"name": name, "environment": environment}]
+    commands = [line.split() for line in repository("migrate", "acme/*").lines if "secret set" in line]
+    assert [words[words.index("-r") + 1] for words in commands] == NAMES

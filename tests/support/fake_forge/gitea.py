@@ -19,6 +19,7 @@ def serialize_repo(repo: Repo) -> dict[str, Any]:
         "private": repo.private,
         "archived": repo.archived,
         "fork": repo.fork,
+        "mirror": repo.mirror,
         "empty": not repo.files,
         "default_branch": repo.branch,
         "updated_at": format_rfc3339(repo.pushed_at),

@@ -114,6 +114,7 @@ def _make_repo_node(repo: Repo) -> Any:
         "isDisabled": False,
         "isEmpty": not repo.files,
         "isFork": repo.fork,
+        "isMirror": repo.mirror,
         "pushedAt": format_rfc3339(repo.pushed_at),
         "defaultBranchRef": {"__typename": "Ref", "name": repo.branch, "target": commit} if repo.files else None,
         "pullRequests": lambda first, **_: _make_connection("PullRequest", repo.pulls, first),

@@ -43,6 +43,7 @@ def serialize_repo(call: RouteCall, repo: Repo, schema: str = "minimal-repositor
         "archived": repo.archived,
         "disabled": False,
         "fork": repo.fork,
+        "mirror_url": "https://git.example.org/upstream.git" if repo.mirror else None,
         "default_branch": repo.branch,
         "pushed_at": format_rfc3339(repo.pushed_at),
         "owner": owner,

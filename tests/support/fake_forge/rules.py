@@ -107,6 +107,13 @@ def get_permissions(call: RouteCall, repo: Repo) -> Reply:
     return make_json_reply({"enabled": repo.has_actions})
 
 
+def list_organization_secrets(call):
+    times = dict.fromkeys(("created_at", "updated_at"), "2026-01-01T00:00:00Z")
+    visibilities = call.forge.state.organization_secrets
+    secrets = [{"name": name, "visibility": visibility, **times} for name, visibility in visibilities.items()]
+    return make_json_reply({"total_count": len(secrets), "secrets": secrets})
+
+
 def get_app(call: RouteCall) -> Reply:
     """Apps: anyone can look up a public App."""
     if call.parameters["app_slug"] != "github-actions":
@@ -144,4 +151,4 @@ ROUTES: dict[str, Route] = {
         f"GET {_ENVIRONMENT}/variables": list_variables,
         f"GET {_ENVIRONMENT}/deployment-branch-policies": list_branch_policies,
     }.items()
-} | {"GET /apps/{app_slug}": get_app}
+} | {"GET /apps/{app_slug}": get_app, "GET /orgs/{org}/actions/secrets": list_organization_secrets}

@@ -36,6 +36,7 @@ class Repo:
     private: bool = False
     archived: bool = False
     fork: bool = False
+    mirror: bool = False
     fails: bool = False
     disabled: set[str] = field(default_factory=set)
     """The paths of the disabled workflows."""
@@ -112,6 +113,8 @@ class ForgeState:
     repos: dict[str, Repo] = field(default_factory=dict)
     users: set[str] = field(default_factory=set)
     """The owners that are users. All other owners are organizations."""
+    organization_secrets: dict[str, str] = field(default_factory=dict)
+    """The visibility of each secret, by name."""
     accounts: dict[str, int] = field(default_factory=dict)
     """The IDs of the people, by login."""
     teams: dict[str, dict[str, str]] = field(default_factory=dict)

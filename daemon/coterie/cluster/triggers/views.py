@@ -170,9 +170,9 @@ class WaitingRepositoryView:
 
 @dataclass(frozen=True, slots=True)
 class PatternView:
-    """A pattern of repositories. If it `is_automatic`, new private ones that are not forks do not wait.
+    """A pattern of repositories. If it `is_automatic`, new private ones that are not forks or mirrors do not wait.
 
-    Only the response to a request that adds it has the last three fields. `selected` has the URL of each repository
+    Only the response to a request that adds it has the last four fields. `selected` has the URL of each repository
     that the client should now add, by name. `removed` are those that stay removed, and `notes` say what was shared.
     """
 
@@ -185,6 +185,8 @@ class PatternView:
     selected: Mapping[str, str] = field(default_factory=dict[str, str])
     removed: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+    owner_secrets: tuple[str, ...] = ()
+    """For a migration, the secrets that the forge gives to all of the owner's private repositories."""
     schema: Literal["coterie.repository-pattern/1"] = "coterie.repository-pattern/1"
 
 

@@ -148,7 +148,7 @@ class OrganizationMigration:
             print_left_out(self._pattern)
 
     def _list_secret_commands(self, documents: Documents) -> Iterator[str]:
-        """Suggest the pattern for a secret that several private repositories lack. It would skip public ones."""
+        """Suggest the pattern only for a secret that the forge gives to all that it selects. It skips public ones."""
         users = defaultdict[tuple[str, str], list[str]](list)
         for name, document in documents.items():
             for secret in document["secrets"] if self._pattern else ():
@@ -156,11 +156,16 @@ class OrganizationMigration:
         public = {item["repository"] for item in self.client.repositories()["repositories"] if item["is_public"]}
         for key, names in sorted(users.items()):
             private = [name for name in names if name not in public]
-            if self._pattern and len(private) > 1:
+            if self._pattern and len(private) > 1 and _is_owner_secret(self._pattern, *key):
                 command = format_secret_command(*key, self._pattern["pattern"])
-                yield f"{command}  # used by {len(private)} repositories"
+                yield f"{command}  # the organization's value, used by {len(private)} repositories"
                 names = sorted(public.intersection(names))
             yield from (format_secret_command(*key, name) for name in names)
+
+
+def _is_owner_secret(pattern: PatternDocument, name: str, environment: str) -> bool:
+    """An environment can have its own value, which only its repository's rules protect."""
+    return not environment and name.upper() in pattern.get("owner_secrets", ())
 
 
 def _list_notes(documents: Documents) -> list[tuple[str, str]]:

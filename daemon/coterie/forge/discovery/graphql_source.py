@@ -34,7 +34,7 @@ query($owner: String!, $first: Int!, $after: String, $files: Boolean!, %(declara
     ) {{
       pageInfo {{ endCursor hasNextPage }}
       nodes {{
-        databaseId nameWithOwner pushedAt isPrivate isFork
+        databaseId nameWithOwner pushedAt isPrivate isFork isMirror
         defaultBranchRef {{ name target {{ oid }} }}
         {_TREE % _FILES.replace("entries", "entries @include(if: $files)")}
       }}
@@ -157,6 +157,7 @@ def _parse_repository(node: Mapping[str, Any]) -> ListedRepository:
         commit=branch["target"]["oid"],
         is_private=node["isPrivate"],
         is_fork=node["isFork"],
+        is_mirror=node["isMirror"],
         tree=tree.get("oid", ""),
         files=_parse_files(tree) if "entries" in tree or not tree else None,
     )

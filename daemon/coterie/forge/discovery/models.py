@@ -46,6 +46,8 @@ class ListedRepository:
     """The tree ID of the workflow directory, or empty if the listing does not include it."""
     files: tuple[RepositoryFile, ...] | None = None
     is_empty: bool = False
+    is_mirror: bool = False
+    """Whether the forge pulls its commits from another repository."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,6 +122,7 @@ def _parse_repository(node: Mapping[str, Any]) -> ListedRepository | None:
         branch=node.get("default_branch") or "",
         is_private=node["private"],
         is_fork=node["fork"],
+        is_mirror=bool(node.get("mirror") or node.get("mirror_url")),
         files=() if node.get("empty") else None,
         is_empty=bool(node.get("empty")),
     )

@@ -235,7 +235,7 @@ class RepositorySync:
     def track_renames(self, subscription: Subscription) -> Subscription:
         """Add the repository's former names, under which its earlier runs are numbered."""
         repository = subscription.repository
-        recorded = self.replica.coterie.repositories.get(repository.id)
+        recorded = self.replica.coterie.repositories.get_last_known(repository.id)
         if recorded is None or subscription.api is None:
             return subscription
         names = [

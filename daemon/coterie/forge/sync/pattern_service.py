@@ -5,7 +5,7 @@ machine adds any of them, so each is an ordinary added repository that does not 
 """
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -18,6 +18,7 @@ from coterie.cluster.triggers.views import AddOptions, PatternView, WaitingRepos
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError
 from coterie.forge.credentials.tokens import parse_token
+from coterie.forge.discovery.models import ListedRepository
 from coterie.forge.discovery.rest_source import NOT_FOUND
 from coterie.forge.discovery.scanner import RepositoryScanner
 from coterie.forge.repositories.repository_sync import format_with_hint
@@ -27,12 +28,14 @@ from coterie.forge.sync.added_poller import POLLERS, READY, elect_leader, read_p
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.locations import STORED_TOKEN, Location, parse_pattern
 from coterie.forge.sync.mirrors import RemoteRepository
+from coterie.forge.sync.owner_secrets import list_owner_secrets
 from coterie.forge.sync.patterns import (
     Pattern,
     find_pattern,
     list_resurrected,
     map_used_names,
     override_options,
+    was_added_by,
     was_removed,
 )
 from coterie.forge.sync.sharing import plan_sharing
@@ -47,14 +50,15 @@ from coterie_protocols.sync.messages import SERVERS_VERSION
 
 WAITING: Final = "waiting"
 """The subject of a pattern's topic in which a repository's ID has its name, a space, and why it waits."""
+MIRRORS: Final = "mirrors"
+"""The subject of a pattern's topic with the IDs of the mirrors that it has added, as release 0.5.0 did."""
 RECREATED: Final = "another repository had its name"
 _DELAYED: Final = "it is added once an admin's machine with the pattern's token is in contact with the voters"
 
 log = structlog.get_logger(__name__)
 
 
-_Matches = dict[Repository, bool]
-"""Whether each repository is a fork."""
+_Matches = dict[Repository, ListedRepository]
 
 
 @dataclass(slots=True)
@@ -90,7 +94,8 @@ class PatternService:
             owner_id, matches = await _list_matches(api, pattern)
             if pattern is new:
                 used = map_used_names(node.coterie.repositories)
-                ids = (item.host_id for item in matches if not used.get(item.name, set()) - {item.id})
+                originals = (item for item, listed in matches.items() if not listed.is_mirror)
+                ids = (item.host_id for item in originals if not used.get(item.name, set()) - {item.id})
                 pattern = replace(pattern, owner_id=owner_id, selected=tuple(ids))
             pattern = replace(pattern, options=override_options(pattern.options, options))
             pattern = pattern if is_automatic is None else replace(pattern, is_automatic=is_automatic)
@@ -98,28 +103,55 @@ class PatternService:
             if pattern != shared.patterns.get(pattern.id):
                 await shared.values.put(record := pattern.build_record(), record.content)
                 shared.refresh()
-            selected = [item for item in matches if self._is_selected(pattern, item)]
-            others = {item: is_fork for item, is_fork in matches.items() if item not in selected}
+            await self._record_mirrors(pattern, matches)
+            selected = [item for item, listed in matches.items() if self._is_selected(pattern, item, listed)]
+            others = {item: listed for item, listed in matches.items() if item not in selected}
             await self._publish(pattern, READY, self._explain_waiting(pattern, others))
             return replace(
                 self._build_view(pattern),
                 selected={item.name: f"{item.server_url}/{item.full_name}" for item in selected},
                 removed=tuple(item.name for item in others if was_removed(node.coterie.repositories, item.id)),
                 notes=notes,
+                owner_secrets=await list_owner_secrets(api, pattern.owner) if is_migration else (),
             )
 
-    def _is_selected(self, pattern: Pattern, repository: Repository) -> bool:
+    def _is_selected(self, pattern: Pattern, repository: Repository, listed: ListedRepository) -> bool:
         """Repeating a command, perhaps only to replace a token, must not admit the repositories that wait."""
         repositories = self.added.node.coterie.repositories
         if (recorded := repositories.get(repository.id)) and recorded.mode == "added":
             return True
+        if listed.is_mirror:
+            return False
         return repository.host_id in pattern.selected and not was_removed(repositories, repository.id)
+
+    async def _record_mirrors(self, pattern: Pattern, matches: _Matches) -> None:
+        """A note outlasts the mark of an automatic addition, which repeating the pattern's command deletes."""
+        node = self.added.node
+        notes: dict[str, str] = {}
+        for item, listed in matches.items():
+            if not listed.is_mirror:
+                notes[item.id] = ""
+            elif was_added_by(node, pattern, item):
+                notes[item.id] = "true"
+        await update_notes(node, build_topic(pattern.id, MIRRORS), notes)
+
+    def _describe_mirrors(self, pattern: Pattern) -> Iterator[str]:
+        repositories = self.added.node.coterie.repositories
+        for id_ in read_notes(self.added.node, build_topic(pattern.id, MIRRORS)):
+            mirror = repositories.get(id_)
+            if mirror is not None and not was_removed(repositories, id_):
+                yield (
+                    f"it added the mirror {mirror.name}, whose upstream's authors can read its secrets; run `coterie "
+                    f"repository remove {mirror.name}`, and add it again by name only if you trust them"
+                )
 
     async def _store_credential(self, pattern: Pattern, entry: AddedEntry, is_shared: bool) -> tuple[str, ...]:
         added = self.added
         if not is_shared:
             if entry != added.shared.entries.get(entry.id):
                 await trio.to_thread.run_sync(added.entries.put, entry)
+                if entry.token and entry.id in added.shared.shares:
+                    return ("only this machine uses that token; to replace the servers' token, add --shared",)
             return ()
         sharing = await plan_sharing(added, Location(replace(pattern.as_repository(), full_name=pattern.owner), entry))
         await added.shared.share(sharing.entry, sharing.app, sharing.others)
@@ -163,13 +195,15 @@ class PatternService:
         node, scanner = self.added.node, self._elect_scanner(pattern)
         get_name, statuses = node.members.get_name, read_pollers(node, pattern.as_repository())
         problems = [f"on {get_name(member)}: {text}" for member, text in statuses.items() if text != READY]
+        if scanner is None:
+            problems = ["no machine with access to it is online"]
         command = ("coterie", "repository", "migrate" if pattern.is_migration else "add")
         return PatternView(
             pattern=pattern.name,
             is_automatic=pattern.is_automatic,
             is_shared=pattern.id in self.added.shared.shares,
             polled_by=get_name(scanner) if scanner else "",
-            problems=tuple(problems) if scanner else ("no machine with access to it is online",),
+            problems=(*problems, *self._describe_mirrors(pattern)),
             waiting=tuple(
                 WaitingRepositoryView(item.name, reason, shlex.join((*command, item.name)))
                 for item, reason in sorted(self._read_waiting(pattern).items(), key=lambda item: item[0].name)
@@ -226,6 +260,7 @@ class PatternService:
                     _, matches = await _list_matches(await self._get_api(pattern, entry), pattern)
                     await self._publish(pattern, READY)
                     if self._elect_scanner(pattern) == node.me:
+                        await self._record_mirrors(pattern, matches)
                         await self._publish(pattern, READY, await self._add_automatically(pattern, matches))
             except UserError as error:
                 await self._publish(pattern, format_with_hint(error))
@@ -238,28 +273,37 @@ class PatternService:
         return elect_leader(node, stand_in, unable) or elect_leader(node, stand_in)
 
     def _explain_waiting(self, pattern: Pattern, matches: _Matches) -> dict[Repository, str]:
-        repositories, waiting = self.added.node.coterie.repositories, dict[Repository, str]()
+        return {item: obstacle or _DELAYED for item, obstacle in self._find_obstacles(pattern, matches).items()}
+
+    def _list_eligible(self, pattern: Pattern, matches: _Matches) -> list[Repository]:
+        return [item for item, obstacle in self._find_obstacles(pattern, matches).items() if obstacle is None]
+
+    def _find_obstacles(self, pattern: Pattern, matches: _Matches) -> dict[Repository, str | None]:
+        """Return why each undecided repository needs an admin, or None if it may be added automatically."""
+        repositories = self.added.node.coterie.repositories
         used = map_used_names(repositories)
-        for item, is_fork in matches.items():
+        obstacles: dict[Repository, str | None] = {}
+        for item, listed in matches.items():
             if self._is_undecided(pattern, item.id, item.name):
                 reasons = {
+                    "it is a mirror, so its upstream's authors could read its secrets": listed.is_mirror,
                     RECREATED: bool(used.get(item.name, set()) - {item.id}),
                     "adding it failed or was interrupted": item.host_id in pattern.selected,
                     "it is new": not pattern.is_automatic,
                     "discovery runs its tagged workflows": repositories.get(item.id) is not None,
-                    "it is a fork": is_fork,
+                    "it is a fork": listed.is_fork,
                     "it is public": item.visibility != "private",
                 }
-                waiting[item] = next((reason for reason, applies in reasons.items() if applies), _DELAYED)
-        return waiting
+                obstacles[item] = next((reason for reason, applies in reasons.items() if applies), None)
+        return obstacles
 
     async def _add_automatically(self, pattern: Pattern, matches: _Matches) -> dict[Repository, str]:
         """Add the repositories that need no admin, and return why the others wait."""
         waiting = self._explain_waiting(pattern, matches)
-        for item in [item for item, reason in waiting.items() if reason == _DELAYED]:
+        for item in self._list_eligible(pattern, matches):
             if _is_current_admin(self.added.node):
                 try:
-                    check = partial(self._require_eligible, pattern, item)
+                    check = partial(self._require_eligible, pattern, item.id, matches[item])
                     await self.commands.add(item.name, "", "", check_automatic=check)
                     del waiting[item]
                     log.info("added a new repository", repository=item.name, pattern=pattern.name)
@@ -267,12 +311,14 @@ class PatternService:
                     waiting[item] = f"adding it failed: {format_with_hint(error)}"
         return waiting
 
-    def _require_eligible(self, pattern: Pattern, listed: Repository, located: Repository) -> None:
+    def _require_eligible(
+        self, pattern: Pattern, listed_id: str, listed: ListedRepository, located: Repository
+    ) -> None:
         """The repository, the pattern and the clock may all have changed since the listing."""
         _require_support(self.added.node)
         self.added.shared.refresh()
-        is_eligible = self._explain_waiting(pattern, {located: False}).get(located) == _DELAYED
-        if located.id != listed.id or not is_eligible or not _is_current_admin(self.added.node):
+        is_eligible = located in self._list_eligible(pattern, {located: listed})
+        if located.id != listed_id or not is_eligible or not _is_current_admin(self.added.node):
             raise TryLater("it changed while it was being added")
 
     async def _get_api(self, pattern: Pattern, entry: AddedEntry) -> GitHubApi:
@@ -299,7 +345,7 @@ async def _list_matches(api: GitHubApi, pattern: Pattern) -> tuple[str, _Matches
         owner, _, name = item.full_name.partition("/")
         remote = RemoteRepository(api.host, owner, name, item.branch, str(item.id), item.is_private)
         if matches_pattern(pattern.name, remote.hosted_name):
-            matches[remote.build_record("added")] = item.is_fork
+            matches[remote.build_record("added")] = item
     if len(matches) > ADDED_MAX:
         raise UserError(f"{pattern.name} matches more than {ADDED_MAX} repositories", "use a narrower pattern")
     return owner_id, dict(sorted(matches.items(), key=lambda match: match[0].name))

@@ -106,6 +106,14 @@ async def record_origin(node: Node, repository_id: str, *, is_automatic: bool) -
     await update_notes(node, build_topic(repository_id), dict.fromkeys(_list_marks(node, repository_id), "") | mark)
 
 
+def was_added_by(node: Node, pattern: Pattern, repository: Repository) -> bool:
+    """Return whether a repository is added because it matched a pattern, and not because a person named it."""
+    recorded = node.coterie.repositories.get(repository.id)
+    if recorded is None or recorded.mode != "added":
+        return False
+    return repository.host_id in pattern.selected or bool(_list_marks(node, repository.id))
+
+
 def list_resurrected(node: Node) -> list[Repository]:
     """Return the repositories that a machine added automatically because it had not heard of their removal."""
     repositories = node.coterie.repositories

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from coterie.cluster.secrets.given_values import SERVERS
+from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, is_access_error
 from coterie.forge.credentials.app_key import APP_HOST_HINT, AppKey
 from coterie.forge.hosts import apply_kind, parse_host
@@ -13,6 +14,7 @@ from coterie.forge.sync.locations import Location
 from coterie.forge.sync.shared_repositories import SharedEntry
 from coterie_protocols.dialects import DIALECTS, ForgeKind
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.repositories import Repository
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,20 +54,38 @@ async def plan_sharing(added: AddedRepositories, location: Location) -> Sharing:
     notes = [f"shared with the servers, including {' and '.join(sources)}"]
     if not shared.values.list_audience(SERVERS):
         notes.append("no machine is a server yet; see: coterie invite --server")
-    others, api = list[str](), await added.get_api(repository, entry)
     current = shared.entries.get(entry.id)
-    for id_ in shared.list_sharing_token(entry.id) if token and not (current and current.token == token) else ():
-        if (other := added.node.coterie.repositories.get(id_)) is None:
-            pattern = shared.patterns.get(id_)
-            others += [id_] if pattern and pattern.name.rpartition("/")[0] == repository.name.rpartition("/")[0] else []
-            continue
-        try:
-            can_read = await fetch_status(api, other.full_name, shared.shares[id_].host_id) is not None
-        except ApiError as error:
-            if not is_access_error(error):
-                raise
-            can_read = False
-        others += [id_] if can_read else []
+    if not token or (current and current.token == token):
+        return Sharing(entry, app, (), tuple(notes))
+    access = await _check_other_users(added, await added.get_api(repository, entry), repository)
+    for other, can_read in access.items():
         outcome = "has the new token too" if can_read else "keeps the old token, because the new one cannot read it"
         notes.append(f"{other.name} {outcome}")
-    return Sharing(entry, app, tuple(others), tuple(notes))
+    others = tuple(other.id for other, can_read in access.items() if can_read)
+    return Sharing(entry, app, others, tuple(notes))
+
+
+async def _check_other_users(added: AddedRepositories, api: GitHubApi, own: Repository) -> dict[Repository, bool]:
+    """Return whether the new token can serve each other repository and pattern that has the token which it replaces."""
+    shared = added.shared
+    access: dict[Repository, bool] = {}
+    for id_ in shared.list_sharing_token(own.id):
+        if repository := added.node.coterie.repositories.get(id_):
+            access[repository] = await _can_read(api, repository.full_name, shared.shares[id_].host_id)
+    # A token for one owner can also list another, but sees only that owner's public repositories.
+    closed_owners = {repository.hosted_owner for repository, can_read in access.items() if not can_read}
+    closed_owners.discard(own.hosted_owner)
+    for id_ in shared.list_sharing_token(own.id):
+        if pattern := shared.patterns.get(id_):
+            stand_in = pattern.as_repository()
+            access[stand_in] = stand_in.hosted_owner not in closed_owners
+    return access
+
+
+async def _can_read(api: GitHubApi, full_name: str, host_id: str) -> bool:
+    try:
+        return await fetch_status(api, full_name, host_id) is not None
+    except ApiError as error:
+        if not is_access_error(error):
+            raise
+        return False

@@ -2,12 +2,13 @@
 
 import shutil
 from collections.abc import AsyncGenerator, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 
 from coterie.cluster.health_checks import _check_added
+from coterie.cluster.repository_records import save_repository
 from coterie.cluster.triggers.views import AddOptions, PatternView, TriggerServices
 from coterie.cluster.workflow_modes import read_modes
 from coterie.forge.sync.locations import parse_pattern
@@ -237,3 +238,71 @@ def test_a_pattern_is_written_like_a_repository(text: str, web: str, name: str) 
 def test_an_invalid_pattern_is_refused(text: str) -> None:
     with pytest.raises(UserError, match="invalid"):
         parse_pattern(text, {})
+
+
+@ON_ALL_FORGES
+async def test_a_mirror_always_waits(acme: Organization) -> None:
+    acme.create("first", mirror=True)
+    await acme.add_pattern(token="first-token", auto=True)
+    acme.create("later", mirror=True)
+    waiting = await acme.scan()
+    assert waiting.keys() == {"first", "later"}
+    assert all(reason.startswith("it is a mirror") for reason in waiting.values())
+    assert acme.list_added() == ["app"]
+    await acme.member.service.add(f"{acme.forge.url}/acme/first", "", "", None)
+    assert (await acme.scan()).keys() == {"later"}
+    assert acme.member.service.list_patterns()[0].problems == ()
+
+
+async def test_doctor_names_the_mirrors_that_a_pattern_has_added(acme: Organization) -> None:
+    service = acme.member.service
+    await acme.add_pattern(token="first-token", auto=True)
+    acme.create("api")
+    await acme.scan()
+    for repository in acme.forge.state.repos.values():  # release 0.5.0 did not read this
+        repository.mirror = True
+    await acme.add_pattern(token="second-token")
+    await acme.scan()
+    assert len(list(_check_added(TriggerServices(None, None, service)))) == 2
+    await service.remove("acme/app", is_local=False)
+    await service.add(f"{acme.forge.url}/acme/app", "", "", None)
+    await acme.scan()
+    [check] = _check_added(TriggerServices(None, None, service))
+    assert "/acme/api, whose upstream" in check.value
+
+
+async def test_a_migration_learns_the_secrets_that_all_private_repositories_get(acme: Organization) -> None:
+    acme.forge.state.organization_secrets = {"ALL": "all", "PRIVATE": "private", "SOME": "selected"}
+    view = await acme.add_pattern(token="first-token", is_migration=True)
+    assert view.owner_secrets == ("ALL", "PRIVATE")
+
+
+@pytest.mark.parametrize("can_read", [True, False])
+async def test_a_shared_token_is_replaced_for_other_owners_too(acme: Organization, can_read: bool) -> None:
+    service = acme.member.service
+    acme.forge.state.push("labs/app", {"a": "1"}, private=True)
+    await acme.add_pattern(token="first-token", shared=True)
+    await service.add_pattern(f"{acme.forge.url}/labs/*", "first-token", AddOptions(), None, True, False)
+    await service.add(f"{acme.forge.url}/labs/app", "", "", None)
+    [note] = (await acme.add_pattern(token="second-token")).notes
+    assert "add --shared" in note
+    if not can_read:
+        del acme.forge.state.repos["labs/app"]
+    notes = (await acme.add_pattern(token="second-token", shared=True)).notes
+    outcome = "has the new token" if can_read else "keeps the old token"
+    assert any(f"labs/* {outcome}" in note for note in notes), notes
+    tokens = [entry.token for entry in service.added.shared.entries.values()]
+    assert tokens.count("first-token") == (0 if can_read else 2)
+
+
+async def test_former_names_outlast_a_removal(acme: Organization) -> None:
+    service = acme.member.service
+    await acme.add_pattern(token="first-token", auto=True)
+    [app] = acme.member.replica.coterie.repositories
+    former = f"{app.hosted_owner}/old"
+    await save_repository(acme.member.peer.node, replace(app, former_names=former))
+    await service.remove("acme/app", is_local=False)
+    acme.create("old")
+    assert await acme.scan() == {"old": RECREATED}
+    await service.add(f"{acme.forge.url}/acme/app", "", "", None)
+    assert acme.member.replica.coterie.repositories.get(app.id).former_names == former
