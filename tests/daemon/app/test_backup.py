@@ -49,7 +49,7 @@ def read_files(directory: Path) -> dict[str, bytes]:
     return {
         str(path.relative_to(directory)): path.read_bytes()
         for path in directory.rglob("*")
-        if path.is_file() and path.name != "lock"
+        if path.is_file() and path.name not in ("lock", ".gitignore")
     }
 
 
@@ -57,7 +57,7 @@ def test_restores_all_persistent_files_with_owner_only_permissions(tmp_path: Pat
     source, target = make_data_dir(tmp_path / "here"), tmp_path / "there"
     before = read_files(source)
     for name in EXCLUDED_NAMES:
-        if "/" not in name and name != "lock":
+        if "/" not in name and name not in ("lock", ".gitignore"):
             (source / name).write_text("of this moment")
     archive = back_up(source, tmp_path / "a.tar.gz")
     assert archive.stat().st_mode & 0o777 == 0o600

@@ -204,7 +204,7 @@ def test_orders_runs_that_start_in_the_same_second(local_cli: Cli, monkeypatch: 
 def test_ambiguous_prefix_lists_the_candidates(local_cli: Cli) -> None:
     for name in ("1797951683456", "1797952371400"):
         write_run_metadata(create_run_dir(), name, ended=True)
-    result = local_cli("status", "1797")
+    result = local_cli("status", "179795")
     assert result.code == 5
     assert "1797951683456" in result.err
     assert "1797952371400" in result.err

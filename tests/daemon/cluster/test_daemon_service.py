@@ -33,9 +33,13 @@ async def test_a_run_is_found_by_a_unique_prefix(tmp_path: Path) -> None:
     for run in runs:
         others = [other for other in runs if other != run]
         unique = next(n for n in range(1, 27) if not any(other.startswith(run[:n]) for other in others))
+        while unique < 6 and run[:unique].isdecimal():
+            with pytest.raises(NotFound, match="a run's number"):
+                service.run(run[:unique])
+            unique += 1
         assert service.run(run[:unique]).run == run
         assert service.run(run).run == run
-    first = runs[0][0]
+    first = next(run[0] for run in runs if run[0].isalpha())
     matches = [run for run in runs if run.startswith(first)]
     if len(matches) > 1:
         with pytest.raises(NotFound, match=f"matches {len(matches)} runs"):

@@ -27,6 +27,7 @@ def test_all_conformance_cases_are_loaded() -> None:
     assert len(load_cases()) == 14
 
 
+@needs_shared_data
 @pytest.mark.parametrize("case", load_cases(), ids=lambda case: case["line"])
 def test_parsing_matches_the_github_runner(case: dict[str, Any]) -> None:
     command = parse_command(case["line"], {"do-something"})

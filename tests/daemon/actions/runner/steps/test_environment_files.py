@@ -41,6 +41,7 @@ def test_all_conformance_cases_are_loaded() -> None:
     assert len(load_cases()) == 44
 
 
+@needs_shared_data
 @pytest.mark.parametrize("case", load_cases(), ids=lambda case: case["name"])
 @pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"], ids=["plain", "with-bom"])
 def test_parsing_matches_the_github_runner(case: dict[str, Any], mark: bytes, exchange: ExchangeDirectory) -> None:
