@@ -145,10 +145,10 @@ def _unpack(archive: Path, directory: Path) -> None:
 
 
 def _chown_to_owner(data_dir: Path) -> None:
-    """Give the extracted files and the lock file the same owner as the data directory."""
+    """Give the extracted files and those of `instance_lock` the same owner as the data directory."""
     owner = data_dir.stat()
-    for path in (data_dir / "lock", *(data_dir / _UNPACKED).rglob("*")):
-        os.chown(path, owner.st_uid, owner.st_gid)
+    for path in (data_dir / "lock", *data_dir.glob(".gitignore"), *(data_dir / _UNPACKED).rglob("*")):
+        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 def _create(path: Path) -> int:
