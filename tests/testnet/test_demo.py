@@ -17,6 +17,8 @@ pytestmark = pytest.mark.daemons
 @pytest.mark.smoke
 def test_demo(tmp_path: Path) -> None:
     environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
+    # The daemons probe Podman if it is installed, and its files are not the demo's.
+    environ |= {name: os.environ[name] for name in ("XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_RUNTIME_DIR")}
     ended = subprocess.run([sys.executable, demo.__file__], env=environ, capture_output=True, text=True, check=False)
     output = ended.stdout + ended.stderr
     assert ended.returncode == 0, output
