@@ -185,7 +185,7 @@ async def test_sccache_hits_entries_of_an_earlier_run(harness: RunnerHarness) ->
     """Like all programs built on OpenDAL, sccache uses protobuf."""
     program = install_python_program("sccache==0.16.0", "sccache")
     script = f"""
-- env: {{SCCACHE_GHA_ENABLED: true, SCCACHE_SERVER_UDS: /tmp/sccache}}
+- env: {{SCCACHE_GHA_ENABLED: true, SCCACHE_SERVER_UDS: {harness.directory}/sccache}}
   run: |
     echo 'int f(void) {{ return 1; }}' >f.c
     {program} cc -c f.c -o f.o
