@@ -75,7 +75,7 @@ _CREDENTIALS_HINT: Final = (
     "Actions are fetched without this machine's Git credentials. For a private action, set action_mirrors, or set "
     "action_credentials: true to use them for trusted jobs"
 )
-_UNTRUSTED_CERTIFICATE: Final = re.compile("certificate (?:verification failed|problem)")
+_UNTRUSTED_CERTIFICATE: Final = re.compile("certificate (?:verification failed|problem|signer not trusted)")
 _CERTIFICATE_HINT: Final = (
     "If the server has a private certificate authority, add that to this machine's trust store, or name its file in "
     "Git's http.sslCAInfo or in the daemon's GIT_SSL_CAINFO"
