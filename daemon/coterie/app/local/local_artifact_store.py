@@ -50,7 +50,7 @@ class LocalArtifactStore:
 
     @cached_property
     def _cache_blobs(self) -> "FileBlobs":
-        return _open_blobs(self._caches_dir, shared=True)
+        return _open_blobs(self._caches_dir)
 
     def list_artifacts(self) -> tuple[Artifact, ...]:
         """Return the run's artifacts."""
@@ -132,10 +132,11 @@ class LocalArtifactStore:
             os.close(file)
 
 
-def _open_blobs(directory: Path, shared: bool = False) -> "FileBlobs":
+def _open_blobs(directory: Path) -> "FileBlobs":
+    """Several threads and commands can open the blobs, so none may delete the files that are being written."""
     from coterie.node.store.blobs.file_blobs import FileBlobs  # imported lazily: most runs store nothing
 
-    return FileBlobs(directory / "blobs", BLOB_BYTES_MAX, shared=shared)
+    return FileBlobs(directory / "blobs", BLOB_BYTES_MAX, shared=True)
 
 
 def _read_index(path: Path, kind: type[T]) -> list[T]:

@@ -65,3 +65,13 @@ def test_unknown_cache_index_fields_are_ignored(tmp_path: Path) -> None:
     cache = save_cache(store, tmp_path, "key")
     path.write_text(json.dumps([{**entry, "colour": "red"} for entry in json.loads(path.read_text())]))
     assert list(store.list_caches()) == [cache]
+
+
+def test_opening_the_store_again_spares_an_upload_in_progress(tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    file.write_text("content")
+    LocalArtifactStore(tmp_path / "run", tmp_path / "caches").put_file(file)
+    upload = tmp_path / "run/shelf/blobs/incoming/upload"
+    upload.touch()
+    LocalArtifactStore(tmp_path / "run", tmp_path / "caches").put_file(file)
+    assert upload.exists()
