@@ -27,6 +27,8 @@ def create_machine(tmp_path_factory):
         home = tmp_path_factory.mktemp("m")
         (home / "coterie.yaml").write_text(f"{SETTINGS}data_dir: {home}/data\nsocket: {home}/s\n")
         environment = {"PATH": os.environ["PATH"], "HOME": str(home), "COTERIE_CONFIG": str(home / "coterie.yaml")}
+        # Otherwise `down` would stop the system's service whenever this machine's daemon is not running.
+        environment["COTERIE_SOCKET"] = str(home / "s")
 
         def run(*arguments, code=0):
             command = [sys.executable, "-m", "coterie", *arguments]

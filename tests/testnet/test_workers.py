@@ -74,7 +74,7 @@ def wait_for_workers(daemon: DaemonProcess, count: int = 1) -> None:
     ("command", "tag", "task_input", "expected"),
     [
         ((sys.executable, "gpu.py"), "gpu", "how do you do", "od uoy od woh"),
-        (("bash", "checksums.sh"), "files", "{file}", SUM_OF_A),
+        pytest.param(("bash", "checksums.sh"), "files", "{file}", SUM_OF_A, marks=pytest.mark.needs_tool("jq")),
         (
             (sys.executable, "browsers.py"),
             "browser",

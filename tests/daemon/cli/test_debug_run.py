@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from support.cli_runner import run_command
+from support.environment import NO_SOCKET
 from support.pseudo_terminal import PseudoTerminal, start_in_terminal
 from support.runner_harness import make_single_job_workflow
 
@@ -18,7 +19,7 @@ COMMAND = (sys.executable, "-m", "coterie.cli", "run", "--isolation", "host", "-
 
 
 def build_environment(directory: Path) -> dict[str, str]:
-    return {"PATH": os.environ["PATH"], "HOME": str(directory / "home")}
+    return {"PATH": os.environ["PATH"], "HOME": str(directory / "home"), "COTERIE_SOCKET": NO_SOCKET}
 
 
 def start(directory: Path, workflow: str, *options: str) -> AbstractContextManager[PseudoTerminal]:
