@@ -151,6 +151,7 @@ class FakeTriggers:
         reuse_results: bool | None = None,
         is_shared: bool = False,
         share_workflows: bool | None = None,
+        confirms_owner: bool = False,
     ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name

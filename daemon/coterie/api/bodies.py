@@ -108,14 +108,7 @@ class WatchBody(_Body):
     branches: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
 
 
-class AddRepositoryBody(_Body):
-    """A repository to add: a URL, or an absolute path on the daemon's machine, which `name` can name.
-
-    The daemon stores `token` and uses it instead of the one in its environment. A null option stays unchanged.
-    If there are `workflows`, only those files run, or all if one of them is `*`. With `shared`, an admin gives the
-    repository and its credentials to all servers.
-    """
-
+class _AdditionBody(_Body):
     location: PathText
     name: Annotated[str, Field(max_length=100)] = ""
     token: Annotated[str, Field(max_length=4096, repr=False)] = ""
@@ -128,7 +121,18 @@ class AddRepositoryBody(_Body):
     shared: bool = False
 
 
-class AddPatternBody(AddRepositoryBody):
+class AddRepositoryBody(_AdditionBody):
+    """A repository to add: a URL, or an absolute path on the daemon's machine, which `name` can name.
+
+    The daemon stores `token` and uses it instead of the one in its environment. A null option stays unchanged.
+    If there are `workflows`, only those files run, or all if one of them is `*`. With `shared`, an admin gives the
+    repository and its credentials to all servers. With `confirm_owner`, an admin releases its secrets to a new owner.
+    """
+
+    confirm_owner: bool = False
+
+
+class AddPatternBody(_AdditionBody):
     """A pattern to add, such as `acme/*`, with the token and the options for its repositories.
 
     With `auto`, new private repositories that are not forks need no admin. The repositories of a pattern that is first

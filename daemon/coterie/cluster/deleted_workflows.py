@@ -31,7 +31,7 @@ async def record_deleted_workflows(node: Node, repository: Repository, prefix: s
 def list_deleted_workflows(node: Node) -> set[tuple[str, str, str]]:
     """Return the repository name, the default branch and the file of each deleted workflow."""
     return {
-        (name, repository.default_branch, file)
+        (repository.name.lower() if repository.former_names else name, repository.default_branch, file)
         for repository in node.coterie.repositories
         for file, name in read_notes(node, build_topic(repository.id, DELETED_WORKFLOWS)).items()
         if name

@@ -413,6 +413,20 @@ class EnvironmentsDocument(TypedDict):
     schema: Literal["coterie.environments/1"]
 
 
+class SecretProtectionDocument(TypedDict):
+    secret: ValueDocument
+    repository: str
+    access: Literal["orphaned", "closed", "restricted", "open"]
+    rules: NotRequired[EnvironmentDocument | None]
+
+
+class ProtectionDocument(TypedDict):
+    secrets: list[SecretProtectionDocument]
+    overriding_shared: list[str]
+    overriding_local: list[str]
+    schema: Literal["coterie.protection/1"]
+
+
 class CheckDocument(TypedDict):
     name: str
     level: Literal["ok", "warn", "fail"]
@@ -1127,6 +1141,7 @@ class ReadableSecretDocument(TypedDict):
     environment: str
     of: list[str]
     is_shared: NotRequired[bool]
+    is_removed: NotRequired[bool]
 
 
 class CredentialDocument(TypedDict):
@@ -1214,6 +1229,8 @@ class LeavingDocument(TypedDict):
     data_dir: str
     was_signer: NotRequired[bool]
     credentials: NotRequired[list[CredentialDocument]]
+    secrets: NotRequired[list[ReadableSecretDocument]]
+    unnamed: NotRequired[int]
     schema: Literal["coterie.leaving/1"]
 
 

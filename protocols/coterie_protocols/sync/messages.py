@@ -76,7 +76,9 @@ LIMITED_HISTORY_VERSION: Final = 7
 """The first version whose checkout fetches the rest of a history that was packed to a depth above 1."""
 BEGUN_JOBS_VERSION: Final = 7
 """The first version that announces which jobs with an `if` are running."""
-VERSION: Final = 7
+OWNERS_VERSION: Final = 8
+"""The version of release 0.6.0, the first that withholds the secrets of a repository whose owner has changed."""
+VERSION: Final = 8
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
 QUEUED: Final = "queued"

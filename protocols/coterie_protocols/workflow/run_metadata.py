@@ -155,6 +155,8 @@ class RunMetadata(_StringMap):
     """Like `called_commits`, with `FULL_REF@SERVER` as values. Releases before 0.5.0 do not record it."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
+    unconfirmed_owner: str = _entry()
+    """Set if no admin has confirmed the repository's new owner. Each machine derives this from the clock."""
     unconfirmed_actor: str = _entry()
     """Set if the forge names the actor only as an author, so that someone else may have caused the event or commit."""
 

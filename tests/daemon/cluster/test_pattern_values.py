@@ -12,6 +12,7 @@ import trio
 from coterie.cli.cluster.secrets import filter_by_repository
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.repository_records import delete_repository, save_repository
+from coterie.cluster.secrets.repository_owners import confirm_owner, record_owner
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.views import EnvironmentView
 from coterie.forge.sync.renames import list_rename_problems
@@ -20,7 +21,7 @@ from coterie_protocols.names import IMAGE_PLANNING_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.sync.messages import PATTERNS_VERSION, VERSION
+from coterie_protocols.sync.messages import OWNERS_VERSION, PATTERNS_VERSION, VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.planning.task_specs import build_matrix_tasks
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -244,3 +245,42 @@ async def test_commands_see_the_patterns_that_runs_get(tmp_path: Path) -> None:
             assert [item["repository"] for item in filter_by_repository(documents, (repository.name,))] == scopes
         await admin.shared.remove("secret", f"https://{ALL}", "", "KEY")
         assert {view.repository for view in admin.shared.list_values("secret")} == {"", WEB, APP.name}
+
+
+OWNED = replace(APP, full_name="acme/web-app", owner="acme 1")
+TRANSFERRED = replace(OWNED, owner="acme 2")
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("scope", ["", ALL, APP.name])
+async def test_a_new_owner_gets_no_secrets_until_an_admin_confirms(tmp_path: Path, is_shared: bool, scope: str) -> None:
+    async with start_admin(tmp_path) as admin:
+        await record_owner(admin.shared.node, OWNED)
+        await set_secret(admin, is_shared, scope, "value")
+        await record(admin, replace(OWNED, full_name="Acme/web-app", owner="Acme 1"))
+        assert await push(admin) == ("", {"KEY": "value"})
+        await record(admin, TRANSFERRED)
+        assert await push(admin) == ("", {})
+        await confirm_owner(admin.shared.node, TRANSFERRED)
+        assert await push(admin) == ("", {"KEY": "value"})
+
+
+async def test_a_new_owners_run_waits_while_an_older_machine_would_give_it_secrets(tmp_path: Path) -> None:
+    team = Team(tmp_path)
+    team.version, team.policies = VERSION, {}
+    async with team.start(ADMIN) as admin:
+        admin.receive_announcement(WORKER, ALLOW_ALL, OWNERS_VERSION - 1)
+        await record_owner(admin.shared.node, OWNED)
+        await record(admin, TRANSFERRED)
+        await set_secret(admin, True, APP.name, "value")
+        with pytest.raises(UserError, match="too old to withhold"):
+            await push(admin)
+
+
+async def test_a_removed_secret_stays_on_the_list_of_its_readers(tmp_path: Path) -> None:
+    async with start_admin(tmp_path) as admin:
+        await set_secret(admin, True, ALL, "value", "prod")
+        await admin.shared.remove("secret", ALL, "prod", "KEY")
+        [listed] = admin.shared.store.list_readable_by(key(WORKER).peer_id)
+        assert admin.shared.store.list_readable_by(key(SUBMITTER).peer_id) == []
+    assert (listed.name, listed.environment, listed.repository_name) == ("KEY", "prod", ALL)

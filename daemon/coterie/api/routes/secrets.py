@@ -11,6 +11,7 @@ from typing import Literal
 from coterie.api.bodies import EnvironmentBody, ValueBody
 from coterie.api.routing import Routes
 from coterie.cluster.interface import Daemon
+from coterie.cluster.secrets.protection import ProtectionView, build_protection_view
 from coterie.cluster.secrets.shared_service import ScopedView, SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
@@ -34,10 +35,7 @@ def add_value_routes(
     @routes.get(path, name=f"list {plural}", tags=[plural])
     async def list_() -> ValuesView:
         """List the secrets or variables that are stored on this machine, followed by the shared ones."""
-        shared = sharing.list_values(kind) if sharing else ()
-        return ValuesView(
-            tuple(_add_matches(sharing, view) for view in (*daemon.get_value_store(plural).list(), *shared))
-        )
+        return ValuesView(_list_values(daemon, sharing, kind))
 
     @routes.put(path + "/{name}", name=f"set {plural}", tags=[plural])
     async def set_(name: str, body: ValueBody) -> ValueView:
@@ -75,6 +73,12 @@ def add_environment_routes(
         shared = sharing.list_environments() if sharing else ()
         return EnvironmentsView(tuple(_add_matches(sharing, view) for view in (*daemon.environments.list(), *shared)))
 
+    @routes.get("/v1/protection")
+    async def protection(environment: str = "", repository: str = "") -> ProtectionView:
+        """Say which rules protect the secrets of an environment, or of all. Give both names as the lists show them."""
+        rules = (await environments()).environments
+        return build_protection_view(_list_values(daemon, sharing, "secret"), rules, environment, repository)
+
     @routes.put("/v1/environments/{name}")
     async def set_environment(name: str, body: EnvironmentBody) -> EnvironmentView:
         """Replace the rules of an environment. Responds once the change is durable."""
@@ -106,6 +110,12 @@ def add_environment_routes(
         else:
             daemon.environments.remove(name, repository)
         return await environments()
+
+
+def _list_values(daemon: Daemon, sharing: SharedValueService | None, kind: ValueKind) -> tuple[ValueView, ...]:
+    local = daemon.get_value_store("secrets" if kind == "secret" else "variables").list()
+    shared = sharing.list_values(kind) if sharing else ()
+    return tuple(_add_matches(sharing, view) for view in (*local, *shared))
 
 
 def _selects_shared(

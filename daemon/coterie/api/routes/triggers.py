@@ -96,6 +96,7 @@ def _add_repository_routes(routes: Routes, service: views.RepositoryOperations) 
             body.reuse_results,
             body.shared,
             body.share_workflows,
+            body.confirm_owner,
         )
 
     @routes.post("/v1/repositories/patterns", status=201)

@@ -286,4 +286,4 @@ def remove(socket: Path | None, as_json: bool, repository: str | None, shared: b
     remaining = [{**rules, "closes": ()} for rules in document["environments"]]  # a removal can change `closes`
     for rules in previous:
         if {**rules, "closes": ()} not in remaining:
-            warn_about_remaining_secrets(client, rules, document["environments"])
+            warn_about_remaining_secrets(client, rules)

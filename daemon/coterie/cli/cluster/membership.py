@@ -89,22 +89,27 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     _print_exposed_secrets(removal, print_message)
 
 
-def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], None] = print_text) -> None:
+def _print_exposed_secrets(
+    document: "RemovalDocument | LeavingDocument", show: Callable[[str], None] = print_text
+) -> None:
     """Print the secrets that the removed member had access to and that must be rotated."""
-    if document["secrets"]:
+    secrets = document.get("secrets", ())
+    unnamed = document.get("unnamed", 0)
+    if secrets:
         print_message("it had access to these secrets; rotate them:")
-    for secret in document["secrets"]:
+    for secret in secrets:
         scope = f" (environment {secret['environment']})" if secret["environment"] else ""
-        origin = ", ".join(secret["of"])
+        origin = ", ".join(secret["of"]) + (" until it was removed" if secret.get("is_removed") else "")
         show(f"{secret['name']}{scope}, {origin if secret.get('is_shared') else f'set on {origin}'}")
-    if document["unnamed"]:
-        runs = format_count(document["unnamed"], "run")
+    if unnamed:
+        runs = format_count(unnamed, "run")
         print_message(
             f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines"
         )
     _print_credentials(document, show)
-    if not document["secrets"] and not document["unnamed"] and not document.get("credentials"):
+    if not secrets and not unnamed and not document.get("credentials"):
         print_message("no known secrets were encrypted for it")
+    print_message("older runs may have given it other local secrets; see `coterie secret list` on each machine")
     print_message("if it submitted or debugged runs, it could also read the shared secrets that those runs received")
     _warn_former_signer(document.get("was_signer", False))
 
@@ -184,17 +189,16 @@ def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
     """Remove this machine from the coterie.
 
     Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
-    On a server, prints the shared credentials to rotate.
+    Prints the secrets and the shared credentials to rotate.
     """
     client = get_client(socket)
     confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
-    document: LeavingDocument = client.post("/v1/members/leave", {"reason": reason})
+    document: LeavingDocument = client.post("/v1/members/leave", {"reason": reason}, timeout_s=REMOVAL_TIMEOUT_S)
     if as_json:
         print_json(document)
         return
     print_message(f"this machine has left {document['coterie_name']}; its data is still in {document['data_dir']}")
-    _print_credentials(document)
-    _warn_former_signer(document.get("was_signer", False))
+    _print_exposed_secrets(document)
     print_message("next: coterie down; then, to join another coterie: coterie join TOKEN")
 
 

@@ -9,12 +9,12 @@ from coterie.cli.options import parse_repository_option
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import OptionalRoute
-from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
+from coterie.formats.documents import EnvironmentDocument, ProtectionDocument, RepositoryDocument, ValueDocument
 from coterie.formats.humanize import format_names
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, BadValue
-from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, rank_scope
+from coterie_protocols.workflow.secrets.value_scopes import contains_scope, is_pattern_scope
 
 REGISTRATIONS_SHOWN_MAX = 5
 
@@ -24,6 +24,14 @@ def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
     with OptionalRoute():
         return client.environments()["environments"]
     return []
+
+
+def fetch_protection(client: Client, environment: str, repository: str) -> ProtectionDocument:
+    """Ask the daemon which rules protect the secrets of a scope. An older daemon reports none."""
+    with OptionalRoute():
+        document: ProtectionDocument = client.get("/v1/protection", environment=environment, repository=repository)
+        return document
+    return {"secrets": [], "overriding_shared": [], "overriding_local": [], "schema": "coterie.protection/1"}
 
 
 def _list_repositories(client: Client) -> list[RepositoryDocument]:
@@ -66,19 +74,13 @@ def parse_scope(client: Client, option: str | None) -> str:
     return f"{hosts[0]}/{scope}"
 
 
-def _contains(entry: ValueDocument | EnvironmentDocument, scope: str) -> bool:
-    """Return whether an entry's scope includes all repositories of `scope`."""
-    own = entry.get("repository", "")
-    return matches_pattern(own, scope) if entry.get("is_pattern") else own in ("", scope) and "*" not in own
-
-
 def report_matches(client: Client, entry: ValueDocument | EnvironmentDocument) -> None:
     """Name the repositories that a pattern selects or skips, and warn if a scope selects none."""
     scope, matches = entry.get("repository", ""), entry.get("matches", ())
     if not scope or os.path.isdir(scope) or (entry.get("is_shared") and not entry.get("is_pattern")):
         return
     recorded = {name for item in _list_repositories(client) for name in item.get("bound_names", ())}
-    selected = sorted(name for name in recorded if _contains(entry, name))
+    selected = sorted(name for name in recorded if contains_scope(scope, name))
     if matches:
         print_message(f"  it applies to {format_names(matches)}, and to matching repositories that are added later")
     if entry.get("is_pattern") and (skipped := [name for name in selected if name not in matches]):
@@ -169,10 +171,6 @@ def warn_about_closed_environments(environments: Sequence[EnvironmentDocument], 
             )
 
 
-def _is_closed(environments: Sequence[EnvironmentDocument], name: str, repository: str) -> bool:
-    return any(rules["name"] == name and repository in rules.get("closes", ()) for rules in environments)
-
-
 def warn_about_registrations(client: Client, repository: str) -> None:
     """Name the workflows that this machine registered and that may hold its local values and rules for `repository`."""
     local_peer = client.members()["members"][0]["peer"]
@@ -198,8 +196,9 @@ def warn_about_registrations(client: Client, repository: str) -> None:
 
 def warn_repository_access(client: Client, secret: ValueDocument) -> None:
     """Warn if runs of any repository can read a secret with this name."""
-    _warn_branch_access(client, secret)
     if secret["environment"]:
+        if secret in _list_open_secrets(client, secret["environment"]):
+            _warn_branch_access(secret)
         warn_about_closed_environments(list_environment_rules(client), secret["environment"])
     if not secret.get("repository"):
         print_message("  runs of any repository can read it; use --repository REPO to restrict it")
@@ -214,91 +213,47 @@ def warn_repository_access(client: Client, secret: ValueDocument) -> None:
             )
 
 
-def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
-    """Warn if the secret belongs to an environment that has no branch, tag or approval rules."""
-    environment = secret["environment"]
-    if environment not in ("", DEPENDABOT_SCOPE) and _is_unprotected(list_environment_rules(client), secret):
-        command = f"coterie environment set {shlex.quote(environment)} --branch main"
-        command += format_scope_options("", secret.get("repository", ""))
-        command += " --shared" if secret.get("is_shared") else ""
-        print_message(f"  jobs of any branch can read it; to restrict it: {command}")
+def _list_open_secrets(client: Client, environment: str) -> list[ValueDocument]:
+    return [item["secret"] for item in fetch_protection(client, environment, "")["secrets"] if item["access"] == "open"]
+
+
+def _warn_branch_access(secret: ValueDocument) -> None:
+    command = f"coterie environment set {shlex.quote(secret['environment'])} --branch main"
+    command += format_scope_options("", secret.get("repository", ""))
+    command += " --shared" if secret.get("is_shared") else ""
+    print_message(f"  jobs of any branch can read it; to restrict it: {command}")
 
 
 def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> None:
     """Name the repositories to which the rules for a pattern, or for all repositories, do not apply."""
-    if rules["repository"] and not rules.get("is_pattern"):
-        return
-    repositories = {
-        other["repository"]
-        for other in list_environment_rules(client)
-        if other["name"] == rules["name"]
-        and other["repository"] != rules["repository"]
-        and _contains(rules, other["repository"])
-        and not other.get("is_orphaned")
-        and (other.get("is_shared") or not rules.get("is_shared"))
-    }
+    protection = fetch_protection(client, rules["name"], rules["repository"])
+    repositories = protection["overriding_shared"] if rules.get("is_shared") else protection["overriding_local"]
     if repositories:
-        print_message(
-            f"  these repositories keep their own rules for {rules['name']}: {', '.join(sorted(repositories))}"
-        )
+        print_message(f"  these repositories keep their own rules for {rules['name']}: {', '.join(repositories)}")
         print_message("  to change those, repeat this command with --repository REPO")
 
 
 def warn_about_unprotected_secrets(client: Client, rules: EnvironmentDocument) -> None:
     """Name the environment's secrets that no rules cover, since the user may have meant their repository."""
-    environments = list_environment_rules(client)
-    for secret in client.list_values("secret")["values"]:
-        repository = secret.get("repository", "")
-        if secret["environment"] == rules["name"] and repository and _is_unprotected(environments, secret):
+    for secret in _list_open_secrets(client, rules["name"]):
+        if repository := secret.get("repository"):
             print_message(
                 f"  warning: no branch or approval rules apply to the secret {secret['name']} of {repository}"
             )
-            _warn_branch_access(client, secret)
+            _warn_branch_access(secret)
 
 
-def _is_unprotected(environments: Sequence[EnvironmentDocument], secret: ValueDocument) -> bool:
-    """Return whether the jobs of any branch can read an environment's secret."""
-    repository = secret.get("repository", "")
-    is_unreadable = secret.get("is_orphaned") or _is_closed(environments, secret["environment"], repository)
-    # Local and shared rules both apply, and `--protected` alone keeps out no branch.
-    kinds = ([rules for rules in environments if format_sharing(rules) == kind] for kind in ("local", "shared"))
-    effective = filter(None, (_find_rules(candidates, secret, repository) for candidates in kinds))
-    return not is_unreadable and not any(
-        rules["branches"] or rules["tags"] or rules["approvers"] for rules in effective
-    )
-
-
-def _find_rules(
-    environments: Sequence[EnvironmentDocument], secret: ValueDocument, repository: str
-) -> EnvironmentDocument | None:
-    """Return the most specific rules that protect a secret in `repository`. A shared secret needs shared rules."""
-    applicable = (
-        rules
-        for rules in environments
-        if rules["name"] == secret["environment"]
-        and _contains(rules, repository)
-        and (rules.get("is_shared") or not secret.get("is_shared"))
-        and not rules.get("is_orphaned")
-    )
-    return max(applicable, key=lambda rules: rank_scope(rules["repository"]), default=None)
-
-
-def warn_about_remaining_secrets(
-    client: Client, removed: EnvironmentDocument, remaining: Sequence[EnvironmentDocument]
-) -> None:
+def warn_about_remaining_secrets(client: Client, removed: EnvironmentDocument) -> None:
     """Name the secrets to which the `removed` rules applied, what protects them now, and how to remove them."""
-    for entry in client.list_values("secret")["values"]:
-        repository = removed["repository"] if _contains(entry, removed["repository"]) else entry.get("repository", "")
-        if entry["environment"] != removed["name"] or not _contains(removed, repository):
-            continue
+    for item in fetch_protection(client, removed["name"], removed["repository"])["secrets"]:
+        entry = item["secret"]
+        repository = item["repository"]
         print_message(f"  the {format_sharing(entry)} secret {entry['name']}{format_scope(entry)} remains")
-        if entry.get("is_orphaned"):
+        if item["access"] == "orphaned":
             print_message("    no run gets it, unless its repository comes back under the same ID")
-        elif _is_closed(remaining, entry["environment"], repository):
+        elif item["access"] == "closed":
             print_message(f"    the environment is closed in {repository}; see: coterie doctor")
-        elif (rules := _find_rules(remaining, entry, repository)) and not _is_unprotected(
-            remaining, {**entry, "repository": repository}
-        ):
+        elif rules := item.get("rules"):
             scope = rules["repository"] or "all repositories"
             print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
         else:

@@ -72,6 +72,7 @@ def repository() -> None:
     default=None,
     help="Let the owner's private repositories use its reusable workflows and actions  [default: off]",
 )
+@click.option("--confirm-owner", is_flag=True, help="Release the repository's secrets again after a change of owner.")
 @click.option("--name", default="", help="Name of a directory's repository  [default: from its origin or its path]")
 @click.option(
     "-w", "--workflow", "files", multiple=True, metavar="FILE", help="Run only this workflow (repeatable), or all: '*'."
@@ -88,6 +89,7 @@ def add(
     default_permissions: str | None,
     reuse_results: bool | None,
     share_workflows: bool | None,
+    confirm_owner: bool,
     name: str,
     files: tuple[str, ...],
 ) -> None:
@@ -104,6 +106,8 @@ def add(
     location = resolve_location(location)
     if name and has_wildcard(location):
         raise click.UsageError("only a directory can be given a name")
+    if confirm_owner and has_wildcard(location):
+        raise click.UsageError("--confirm-owner needs the name of one repository; see: coterie repository list")
     if auto is not None and not has_wildcard(location):
         raise click.UsageError("--auto needs a pattern, such as 'acme/*'")
     request: dict[str, object] = {
@@ -114,7 +118,7 @@ def add(
         "default_permissions": default_permissions,
     }
     flags = {"comment_commands": comment_commands, "reuse_results": reuse_results, "share_workflows": share_workflows}
-    newer = {"workflows": files or None, "shared": shared or None, **flags}
+    newer = {"workflows": files or None, "shared": shared or None, "confirm_owner": confirm_owner or None, **flags}
     request |= {key: value for key, value in newer.items() if value is not None}  # an older daemon rejects these keys
     client = get_client(socket)
     if has_wildcard(location):
@@ -247,7 +251,11 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
 
 def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
     """Print a repository's problems, and the secrets that its pushes can read."""
-    from coterie.cli.cluster.secret_scopes import list_environment_rules, warn_about_closed_environments
+    from coterie.cli.cluster.secret_scopes import (
+        fetch_protection,
+        list_environment_rules,
+        warn_about_closed_environments,
+    )
     from coterie.cli.cluster.secrets import filter_by_repository
 
     for warning in _list_warnings(repository):
@@ -257,9 +265,10 @@ def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
     rules = list_environment_rules(client)
     closing = [entry for entry in rules if not set(names).isdisjoint(entry.get("closes", ()))]
     warn_about_closed_environments(closing)
-    protected_environments = {entry["name"] for entry in (*filter_by_repository(rules, names), *closing)}
-    protected = sorted({entry["name"] for entry in secrets if entry["environment"] in protected_environments})
-    unprotected = [entry for entry in secrets if entry["environment"] not in protected_environments]
+    protections = [item for name in names or [""] for item in fetch_protection(client, "", name)["secrets"]]
+    guarded = [item["secret"] for item in protections if item["access"] != "open"]
+    protected = sorted({entry["name"] for entry in secrets if entry in guarded})
+    unprotected = [entry for entry in secrets if entry not in guarded]
     scoped = sorted({entry["name"] for entry in unprotected if entry.get("repository")})
     unscoped = sorted({entry["name"] for entry in unprotected if not entry.get("repository")} - {*scoped})
     if not secrets:

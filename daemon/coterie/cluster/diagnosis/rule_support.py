@@ -10,6 +10,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.sync.messages import (
     FINALITY_VERSION,
     HORIZON_PARTS_VERSION,
+    OWNERS_VERSION,
     PEOPLE_VERSION,
     REUSE_VERSION,
     VERSION,
@@ -22,6 +23,7 @@ _VERSIONS: Final = {
     "0.3.0": FINALITY_VERSION,
     "0.4.0": PEOPLE_VERSION,
     "0.5.0": REUSE_VERSION,
+    "0.6.0": OWNERS_VERSION,
 }
 _RUNNERS: Final[tuple[Role, ...]] = ("work", "admin")
 """The roles that approve and run jobs. An admin can give itself any role."""

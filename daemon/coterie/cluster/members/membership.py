@@ -77,10 +77,16 @@ class MembershipService:
         if member == self._replica.me:
             raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
         member_name = self._replica.members.get_name(member)
-        shared = self._list_shared_secrets(member)  # before the removal causes them to be re-encrypted
         credentials = self._list_credentials(member, includes_former=True)
         was_signer = member in list_signers(self._replica)
         await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
+        exposed, unnamed = await self._list_exposed_secrets(member)
+        unaware = self._list_outdated_names()
+        return RemovalView(member, member_name, exposed, unnamed, unaware, was_signer, credentials=credentials)
+
+    async def _list_exposed_secrets(self, member: PeerId) -> tuple[tuple[ReadableSecretView, ...], int]:
+        """Return the secrets that a member could decrypt, and the number of runs whose secrets cannot be named."""
+        shared = self._list_shared_secrets(member)
         names = {peer: self._replica.members.get_name(peer) for peer in self._replica.log.frontier}
         sealed_blobs = await list_sealed_blobs(self._replica)
         readable, unnamed = await trio.to_thread.run_sync(
@@ -88,20 +94,15 @@ class MembershipService:
         )
         shared_names = {(secret.name, secret.environment) for secret in shared}
         local = (secret for secret in readable if (secret.name, secret.environment) not in shared_names)
-        unaware = self._list_outdated_names()
-        return RemovalView(
-            member, member_name, (*shared, *local), unnamed, unaware, was_signer, credentials=credentials
-        )
+        return (*shared, *local), unnamed
 
     def _list_credentials(self, member: PeerId, *, includes_former: bool = False) -> tuple[CredentialView, ...]:
-        """Return the shared credentials that a member gets, and optionally the others that are encrypted for it."""
+        """Return the shared credentials that a member gets, and optionally all that were ever encrypted for it."""
         values = GivenValues(self.peer.node, self.key)
-        records = (
-            record
-            for record in values.list_secrets()
-            if member in values.list_readers(record) or (includes_former and member in values.get_recipients(record))
-        )
-        return tuple(filter(None, map(self.describe_credential, records)))
+        records = [record for record in values.list_secrets() if member in values.list_readers(record)]
+        if includes_former:
+            records += values.list_readable_by(member)
+        return tuple(dict.fromkeys(filter(None, map(self.describe_credential, records))))
 
     def _list_shared_secrets(self, member: PeerId) -> list[ReadableSecretView]:
         records = SharedStore(self._replica, self.key).list_readable_by(member)
@@ -111,6 +112,7 @@ class MembershipService:
                 record.environment,
                 (f"shared for {record.repository_name}" if record.repository_name else "shared",),
                 is_shared=True,
+                is_removed=not record.content,
             )
             for record in sorted(records, key=lambda record: (record.name, record.environment, record.repository_name))
         ]
@@ -131,8 +133,11 @@ class MembershipService:
         """Replace the roles of a member. May raise UserError."""
         member = find_member(self._replica, name)
         was_signer = member in list_signers(self._replica)
-        credentials = self._list_credentials(member)
+        previous = self._list_credentials(member)
+        exposed = self._list_credentials(member, includes_former=True)
+        was_server = self._replica.members.may(member, "server")
         await self.peer.set_roles(member, frozenset(roles))
+        credentials = exposed if was_server and not self._replica.members.may(member, "server") else previous
         current_roles = self._replica.members[member].roles
         can_invite = "admin" in current_roles and (
             self._replica.coterie.is_valid_issuer(member) or self._replica.coterie.get_issuer_key() is not None
@@ -229,8 +234,9 @@ class MembershipService:
         """Remove this machine from the coterie. The caller must then call `shut_down`. May raise UserError."""
         was_signer = self._replica.me in list_signers(self._replica)
         credentials = self._list_credentials(self._replica.me, includes_former=True)
+        exposed, unnamed = await self._list_exposed_secrets(self._replica.me)
         await self.peer.remove(self._replica.me, None, reason)
-        return LeavingView(self._replica.coterie.name, str(self.data_dir), was_signer, credentials)
+        return LeavingView(self._replica.coterie.name, str(self.data_dir), was_signer, credentials, exposed, unnamed)
 
     async def shut_down(self) -> None:
         """Stop participating in the coterie. Call this after the response to `leave` has been sent."""

@@ -115,6 +115,8 @@ class ReadableSecretView:
     environment: str
     of: tuple[str, ...]
     is_shared: bool = False
+    is_removed: bool = False
+    """Whether the secret has been removed from the coterie. Its value may still be valid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,4 +227,7 @@ class LeavingView:
     """Whether this change has withdrawn its keys for OpenID Connect tokens."""
     credentials: tuple[CredentialView, ...] = ()
     """The shared forge credentials and settings that it could read, which should be rotated."""
+    secrets: tuple[ReadableSecretView, ...] = ()
+    """With `unnamed`, as in the result of a removal."""
+    unnamed: int = 0
     schema: Literal["coterie.leaving/1"] = "coterie.leaving/1"

@@ -33,6 +33,7 @@ from coterie.cluster.overview.repositories import (
     group_runs,
     summarize_repositories,
 )
+from coterie.cluster.overview.repository_names import map_listed_names
 from coterie.cluster.overview.run_index import IndexEntry, RunFilter, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.overview.views import (
@@ -149,7 +150,9 @@ class OverviewService:
     def __init__(self, service: DaemonService) -> None:
         self._service = service
         self._replica = service.peer.node
-        self._index = RunIndex(self._replica.runs, service.peer.node.changes)
+        self._index = RunIndex(
+            self._replica.runs, service.peer.node.changes, lambda: map_listed_names(self._replica.coterie.repositories)
+        )
         self.logs = LogPages(service, service.has_log, PlannedSteps(self._replica.runs, service.blobs).get_titles)
         self._failures = FailureCache(service, self.logs)
         self._rows = RunRowBuilder(service, self._failures)

@@ -2,7 +2,7 @@
 
 import re
 from bisect import bisect_left, insort
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
@@ -105,6 +105,8 @@ class IndexEntry:
 
     run: Run
     status: RunStatus
+    repository: str
+    """The repository's current name. `origin.file` has the one under which the run started."""
     workflow: str
     branch: str
     tag: str
@@ -130,10 +132,6 @@ class IndexEntry:
     def origin(self) -> RunOrigin:
         assert self.run.origin is not None, "only submitted runs are listed"
         return self.run.origin
-
-    @property
-    def repository(self) -> str:
-        return self.origin.file[0]
 
     @property
     def file(self) -> str:
@@ -177,7 +175,7 @@ class IndexEntry:
             (matches_status(filter_.status, self.status) or self.needs_results(filter_))
             and (filter_.ref in ("", self.branch, self.tag) or self.pull_request > 0)
             and filter_.event.lower() in ("", origin.event)
-            and (not filter_.repository or matches_tail(filter_.repository, self.repository))
+            and self._matches_repository(filter_.repository)
             and (filter_.since_ms is None or origin.submitted_ms >= filter_.since_ms)
             and (filter_.until_ms is None or origin.submitted_ms < filter_.until_ms)
             and filter_.branch in ("", self.branch)
@@ -188,11 +186,23 @@ class IndexEntry:
             )
         )
 
+    def _matches_repository(self, name: str) -> bool:
+        """A clone's origin can still have the former name."""
+        return not name or matches_tail(name, self.repository) or matches_tail(name, self.origin.file[0])
+
 
 class RunIndex:
     """Indexes the runs in `queries`. The index subscribes to `changes` on the first refresh and applies them lazily."""
 
-    def __init__(self, queries: RunQueries, changes: ChangeNotifier[RunId | None]) -> None:
+    def __init__(
+        self,
+        queries: RunQueries,
+        changes: ChangeNotifier[RunId | None],
+        map_names: Callable[[], Mapping[str, str]] = dict,
+    ) -> None:
+        self._map_names = map_names
+        self._names: Mapping[str, str] = {}
+        """The current names of repositories, by ID."""
         self._queries = queries
         self._changes = changes
         self._watcher = _LatestChanges()
@@ -204,13 +214,15 @@ class RunIndex:
         self._lock = trio.Lock()
 
     async def refresh(self) -> None:
-        """Apply the pending changes. The first call, and any call after a membership change, rebuilds the index."""
+        """Apply the pending changes. The first call, and a change of members or names, rebuilds the index."""
         async with self._lock:
             self._changes.watchers.add(self._watcher)
             changes, missed = self._watcher.take_all()
             self.version += bool(changes or missed)
             changed, runs = [run_id for run_id in changes if run_id is not None], self._runs
-            if missed or self._epoch is not self._queries.epoch:
+            names = self._map_names() if missed or None in changes else self._names
+            if missed or self._epoch is not self._queries.epoch or names != self._names:
+                self._names = names
                 self._epoch = self._queries.epoch
                 changed, runs = [run.id for run in self._queries.all], _IndexData([], {})
             for number, run in enumerate(changed):
@@ -285,7 +297,7 @@ class RunIndex:
         elif entry is None:
             insort(runs.order, _get_sort_key(run))
             self._filter_options = None
-            runs.entries[id_] = _build_entry(run, self._queries.get_status(run))
+            runs.entries[id_] = _build_entry(run, self._queries.get_status(run), self._names)
         else:
             # Replace the entry, so that a row that is still being built is cached on the stale entry.
             runs.entries[id_] = replace(
@@ -326,16 +338,18 @@ def _get_sort_key(run: Run) -> SortKey:
     return run.origin.submitted_ms, run.id
 
 
-def _build_entry(run: Run, status: RunStatus) -> IndexEntry:
+def _build_entry(run: Run, status: RunStatus, names: Mapping[str, str]) -> IndexEntry:
     """Build an index entry from the run's origin, without loading its records."""
     assert run.origin is not None, "only submitted runs are listed"
     origin, ref = run.origin, run.origin.ref
     trigger_key = "" if origin.trigger_key is None else origin.trigger_key.key
+    repository = names.get(origin.repository_id, origin.file[0])
     return IndexEntry(
         run,
         status,
+        repository,
         origin.workflow,
         ref.removeprefix(BRANCH_PREFIX) if ref.startswith(BRANCH_PREFIX) else "",
         ref.removeprefix(TAG_PREFIX) if ref.startswith(TAG_PREFIX) else "",
-        " ".join((run.id, origin.workflow, origin.event, ref, trigger_key, origin.file[0])).casefold(),
+        " ".join((run.id, origin.workflow, origin.event, ref, trigger_key, repository)).casefold(),
     )

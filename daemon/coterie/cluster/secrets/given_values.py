@@ -6,19 +6,18 @@ name them. SPEC.md section 11 defines the format.
 
 import secrets
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 import trio
 
+from coterie.cluster.secrets.reader_history import list_recipients
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import Role
-from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed
+from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.scheduling.notes import SERVERS_SCOPE
-from coterie_protocols.workflow.secrets.sealed_secrets import parse_recipients_untrusted
 from coterie_protocols.workflow.secrets.shared_values import SECRET_RANDOM_BYTES, SharedRecord, seal_secret
 
 SERVERS: Final = "servers"
@@ -66,11 +65,7 @@ class GivenValues(SharedStore):
 
     def get_recipients(self, record: SharedRecord) -> frozenset[str]:
         """Return the peers that can decrypt the record or its copy."""
-        recipients = set[str]()
-        for sealed in self._iter_ciphertexts(record):
-            with suppress(BadMessage):  # nobody can read an invalid ciphertext
-                recipients |= parse_recipients_untrusted(sealed)
-        return frozenset(recipients)
+        return frozenset[str]().union(*map(list_recipients, self._iter_ciphertexts(record)))
 
     def list_secrets(self) -> list[SharedRecord]:
         records = (record for record in self.records.read_all().values() if record.kind == "secret")

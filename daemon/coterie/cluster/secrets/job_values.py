@@ -12,6 +12,7 @@ import trio
 
 from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.runs.lineage import confirm_metadata
+from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.interface import Node
 from coterie_protocols.clock.provenance import Provenance
@@ -23,6 +24,7 @@ from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.authority.environments import accepts_approval
 from coterie_protocols.workflow.authority.job_authority import confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, find_secret_usage
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
@@ -60,7 +62,10 @@ class JobValueResolver:
         if run is None:
             return submission, sealed
         provenance = self._get_provenance(run)
-        git = confirm_provenance(submission.git, provenance)
+        git = mark_unconfirmed_owner(self.node, confirm_provenance(submission.git, provenance))
+        if git.unconfirmed_owner:
+            submission = replace(submission, git=submission.git | RunMetadata(unconfirmed_owner="true"))
+            sealed = {}
         is_rerun = run.origin is not None and run.origin.rerun is not None
         # An older poller gives Dependabot its own secrets, and an older member passes secrets to a shadow run's rerun.
         if provenance and (provenance.is_shadow or (provenance.is_fetched and not is_rerun)):

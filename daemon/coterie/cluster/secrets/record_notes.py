@@ -5,17 +5,17 @@ the chunks, names them. A new version has other keys than the current one, so re
 """
 
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import structlog
 
+from coterie.cluster.secrets.reader_history import NoteWriter, ReaderHistory
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord, decode_record_untrusted, encode_record
 
-NoteWriter = Callable[[str, Mapping[str, str]], Awaitable[None]]
 _AUTHOR_CHARS: Final = 8
 _VERSION_CHARS: Final = 16
 PATTERN_CHARS_MAX: Final = 160
@@ -31,6 +31,7 @@ class RecordNotes:
         self._replica = replica
         self._prefix = prefix
         self._index_topic = f"{prefix}index"
+        self.readers = ReaderHistory(replica, f"{prefix}readers")
         self._decoded: dict[tuple[str, str], SharedRecord | None] = {}
         """The records by the key and text of their index note. An invalid record is None."""
 
@@ -70,6 +71,8 @@ class RecordNotes:
 
     async def write(self, record: SharedRecord, write_notes: NoteWriter) -> None:
         """Add or replace a record. Raise UserError on failure, in which case the previous record stays intact."""
+        await self._record_stored_readers(record.id, write_notes)
+        await self.readers.add(record, write_notes)
         text = encode_record(record)
         slot = self._choose_slot(record, text)
         starts = range(0, len(text), NOTE_CHARS_MAX)
@@ -92,8 +95,14 @@ class RecordNotes:
 
     async def delete(self, id_: str, write_notes: NoteWriter) -> None:
         """Delete a record. Raise UserError on failure."""
+        await self._record_stored_readers(id_, write_notes)
         await write_notes(self._index_topic, {id_: ""})
         await self._delete_own_chunks(id_, write_notes, keep={})
+
+    async def _record_stored_readers(self, id_: str, write_notes: NoteWriter) -> None:
+        """An older release writes a secret without recording its readers."""
+        if stored := self.read_all().get(id_):
+            await self.readers.add(stored, write_notes)
 
     async def _delete_own_chunks(self, id_: str, write_notes: NoteWriter, keep: Mapping[str, str]) -> None:
         """Delete superseded chunks, so that the events that contain them can be pruned."""

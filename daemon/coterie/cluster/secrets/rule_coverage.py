@@ -7,10 +7,14 @@ from typing import Final
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.errors import UserError
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
-from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord, read_rules
-from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope, rank_scope, selects_repository
+from coterie_protocols.workflow.secrets.value_scopes import (
+    contains_scope,
+    is_pattern_scope,
+    rank_scope,
+    selects_repository,
+)
 
 SET_ALL_RULES_HINT: Final = (
     "see `coterie environment list`, then run `coterie environment set` with --shared and all rules that should apply"
@@ -26,10 +30,8 @@ class RuleCoverage:
 
     def contains(self, scope: str, other: str) -> bool:
         """Return whether `scope` includes all repositories of `other`."""
-        if not is_pattern_scope(scope):
-            return scope in ("", other)
-        recorded = self.repositories.get_last_known(other)
-        return selects_repository(scope, recorded) if recorded else matches_pattern(scope, other)
+        recorded = self.repositories.get_last_known(other) if is_pattern_scope(scope) else None
+        return selects_repository(scope, recorded) if recorded else contains_scope(scope, other)
 
     def find_effective(self, rules: Iterable[SharedRecord], environment: str, scope: str) -> SharedRecord | None:
         """Return the most specific rules of an environment that apply to all of `scope`."""

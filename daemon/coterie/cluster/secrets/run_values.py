@@ -7,6 +7,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner, require_withholding_support
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.errors import TryLater
@@ -73,8 +74,11 @@ def resolve_run_values(
     selection = shared.select(used, request.git, request.git.provenance)
     rules = _merge_rules(own.rules, selection.rules, request)
     selection = replace(selection, secrets=tuple(_filter_outranked(selection.secrets, own, own.secrets)))
+    git = mark_unconfirmed_owner(replica, request.git)
+    if git.unconfirmed_owner and selection.secrets:
+        require_withholding_support(replica, git.repository_name)
     authority = derive_authority(
-        request.event, request.payload, request.git, rules, environments=used.environments, shared=selection
+        request.event, request.payload, git, rules, environments=used.environments, shared=selection
     )
     shared_variables = {record: record.content for record in _filter_outranked(selection.variables, own, own.variables)}
     variables = apply_overrides(_overlay(own.variables, shared_variables), request.variables)
@@ -84,7 +88,7 @@ def resolve_run_values(
         if authority.is_trusted and authority.allows_secrets(record.environment)
     }
     values = apply_overrides(authority.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
-    if authority.is_fetched and not authority.is_shadow:
+    if authority.is_fetched and authority.gets_credentials:
         _log_unset_secrets(request, used, authority, {record.name for record in shared_secrets}.union(*values.values()))
     readers = (shared.list_readers(record) for record, value in shared_secrets.items() if value is not None)
     workers = replica.members.find_with_role("work")
@@ -143,7 +147,7 @@ def _overlay(values: ScopedValues, shared: Mapping[SharedRecord, str | None]) ->
 def _log_unset_secrets(request: SubmitRequest, used: SecretUsage, authority: JobAuthority, names: set[str]) -> None:
     """Warn about missing secrets of a run that no user submitted. They may be stored on the previous poller."""
     unset = list_unset_secrets(used.secrets, names, request.git.host_type)
-    if authority.is_trusted and not authority.denied and unset:
+    if not authority.denied and unset:
         log.warning(
             "a workflow uses secrets that are neither shared with it nor stored on this machine; they will be empty",
             workflow=request.file,

@@ -15,6 +15,7 @@ import structlog
 import trio
 
 from coterie.cluster.secrets.namesakes import Namesakes
+from coterie.cluster.secrets.reader_history import list_recipients
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.node.interface import Node
 from coterie_protocols.clock.provenance import Provenance
@@ -25,7 +26,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.sync.messages import PATTERNS_VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES, parse_recipients_untrusted
+from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES
 from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage
 from coterie_protocols.workflow.secrets.shared_values import (
     SharedRecord,
@@ -167,20 +168,17 @@ class SharedStore:
 
     def get_recipients(self, record: SharedRecord) -> frozenset[str]:
         """Return the peers for which the newest ciphertext of a secret is encrypted."""
-        try:
-            return parse_recipients_untrusted(next(self._iter_ciphertexts(record)))
-        except BadMessage:
-            return frozenset()
+        return list_recipients(next(self._iter_ciphertexts(record)))
 
     def list_readable_by(self, member: PeerId) -> list[SharedRecord]:
-        """Return the secrets that are encrypted for a member, in the record or in its latest copy."""
+        """Return the secrets of which any version was encrypted for a member. A deleted one has no `content`."""
         readable: dict[str, SharedRecord] = {}
-        for record in self.records.read_all().values():
-            for sealed in self._iter_ciphertexts(record) if record.kind == "secret" else ():
-                with suppress(BadMessage):  # nobody can read an invalid ciphertext
-                    if member in parse_recipients_untrusted(sealed):
-                        readable[record.id] = record
-        return list(readable.values())
+        for notes in (self._copies, self.records):
+            stored = (item for item in notes.read_all().values() if item.kind == "secret")
+            readable |= {item.id: item for item in stored if member in list_recipients(item.content)}
+            readable |= notes.readers.list_read_by(member)
+        current = self.records.read_all()
+        return [current.get(id_) or replace(record, content="") for id_, record in readable.items()]
 
     async def reseal_forever(self, node: Node) -> None:
         """Keep all secrets encrypted for exactly the current readers, until cancelled."""

@@ -246,6 +246,7 @@ class RepositoryOperations(Protocol):
         reuse_results: bool | None = None,
         is_shared: bool = False,
         share_workflows: bool | None = None,
+        confirms_owner: bool = False,
     ) -> RepositoryView:
         """Add the repository at a URL or an absolute path, or give this machine access to it.
 

@@ -17,6 +17,7 @@ import trio
 from coterie.cluster.deleted_workflows import DELETED_WORKFLOWS, record_deleted_workflows
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
 from coterie.cluster.runs.fork_requests import get_decision_to_act_on
+from coterie.cluster.secrets.repository_owners import record_owner
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import is_temporary
 from coterie.forge.events.job_pushes import JobPushes, OpenRecords
@@ -258,8 +259,7 @@ class RepositorySync:
                 "give it the role `submit`, and `work` or `admin`",
             )
         if is_leader:
-            owner = (await subscription.describe()).get("owner")
-            await self.record(replace(repository, owner=f"{owner['login']} {owner['id']}") if owner else repository)
+            await self.record(await subscription.identify_owner())
         overdue = state.open_records.list_overdue(self.starter.node, repository.id)
         try:
             state.fetch_error = None
@@ -374,7 +374,12 @@ class RepositorySync:
             repository = repository.with_options_of(recorded)
         if recorded is not None and build_name_prefix(recorded) != build_name_prefix(repository):
             await self.unregister(recorded)
-        if recorded != repository and self._may_publish:
+        if not self._may_publish:
+            return
+        # The owners come first. After a crash in between, the new owner would otherwise pass for the only one.
+        for version in filter(None, (recorded, repository)):
+            await record_owner(self.starter.node, version)
+        if recorded != repository:
             await save_repository(self.starter.node, repository)
 
     async def unregister(self, repository: Repository) -> None:

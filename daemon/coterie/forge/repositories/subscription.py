@@ -1,7 +1,7 @@
 """A subscription: which events of a repository this machine turns into runs, and how it reads them."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from coterie.actions.runner.actions.action_sources import PrivateRemote
 from coterie.cluster.workflow_modes import Mode, get_file_name, get_mode
@@ -68,6 +68,11 @@ class Subscription:
 
     def get_mode(self, path: str) -> Mode:
         return get_mode(self.read_modes(), path)
+
+    async def identify_owner(self) -> Repository:
+        """Return the repository's record with its owner, if a forge reports one. Raise UserError on failure."""
+        owner = (await self.describe()).get("owner")
+        return replace(self.repository, owner=f"{owner['login']} {owner['id']}") if owner else self.repository
 
     async def find_returned(self, paths: Iterable[str]) -> set[str]:
         """Return those moved workflows that are enabled on the forge again. Raise ApiError on failure.

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 import trio
 
 from coterie.actions.source.git.repository_names import normalize_repository_name
+from coterie.cluster.secrets.repository_owners import confirm_owner
 from coterie.cluster.triggers.views import AddOptions
 from coterie.cluster.workflow_modes import (
     ACKNOWLEDGED,
@@ -59,6 +60,7 @@ class RepositoryCommands:
         *,
         initial_modes: Mapping[str, str] | None = None,
         is_shared: bool = False,
+        confirms_owner: bool = False,
         notes: list[str] | None = None,
         check_automatic: Callable[[Repository], None] | None = None,
     ) -> Repository:
@@ -76,6 +78,8 @@ class RepositoryCommands:
             require_support(node)
         if is_shared:
             added.shared.values.require_admin("share a repository")
+        if confirms_owner:
+            added.shared.values.require_admin("confirm a repository's new owner")
         added.shared.refresh()
         known = [
             Location(record, entry)
@@ -134,7 +138,7 @@ class RepositoryCommands:
             for other in replaced:
                 await self._remove(other, is_local=False)
             if sharing is not None:
-                await added.shared.share(entry, sharing.app, sharing.others)
+                await added.shared.share(entry, sharing.app, sharing.others, repository.name)
                 await trio.to_thread.run_sync(added.entries.remove, entry.id)
                 if notes is not None:
                     notes += sharing.notes
@@ -148,7 +152,10 @@ class RepositoryCommands:
             elif recorded is None:  # a member that had the record but no cursors would take pushes for existing commits
                 unrecorded = replace(subscription, is_removed=lambda: False)
                 await RepositorySync(sync.starter, sync.lag_s).sync(unrecorded, is_leader=False)
-            await sync.record(sync.track_renames(subscription).repository, sets_options=True)
+            current = await sync.track_renames(subscription).identify_owner()
+            await sync.record(current, sets_options=True)
+            if confirms_owner:
+                await confirm_owner(node, current)
             await self.poller.publish(repository, READY)
             state = await sync.sync(subscription, is_leader=self.poller.is_leader(repository))
             self.poller.poll_now(repository)  # a rate limit of the previous token no longer applies

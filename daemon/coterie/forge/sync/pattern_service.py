@@ -154,7 +154,7 @@ class PatternService:
                     return ("only this machine uses that token; to replace the servers' token, add --shared",)
             return ()
         sharing = await plan_sharing(added, Location(replace(pattern.as_repository(), full_name=pattern.owner), entry))
-        await added.shared.share(sharing.entry, sharing.app, sharing.others)
+        await added.shared.share(sharing.entry, sharing.app, sharing.others, pattern.name)
         await trio.to_thread.run_sync(added.entries.remove, entry.id)
         return sharing.notes
 

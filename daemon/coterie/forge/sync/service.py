@@ -11,6 +11,7 @@ import trio
 
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.cluster.secrets.given_values import GivenValues
+from coterie.cluster.secrets.repository_owners import advise_confirmation, has_unconfirmed_owner
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, ReasonsView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
@@ -224,13 +225,16 @@ class RepositoryService:
         reuse_results: bool | None = None,
         is_shared: bool = False,
         share_workflows: bool | None = None,
+        confirms_owner: bool = False,
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
         notes: list[str] = []
         options = AddOptions(
             pull_request_target, default_permissions, comment_commands, reuse_results, share_workflows, files
         )
-        repository = await self.commands.add(location, name, token, options, is_shared=is_shared, notes=notes)
+        repository = await self.commands.add(
+            location, name, token, options, is_shared=is_shared, confirms_owner=confirms_owner, notes=notes
+        )
         warnings = await self.audit_added(repository) if self.audit_added else []
         view = self._build_view(repository, self._registry.list_files())
         return replace(view, warnings=(*view.warnings, *warnings), notes=tuple(notes))
@@ -293,6 +297,10 @@ class RepositoryService:
         state, problem = self.sync.states.get(repository.id), self.watcher.problems.get(repository.id, "")
         view = build_repository_view(self._node, repository, self._find_poller(repository), state, problem)
         problems = [*view.problems, *list_duplicate_problems(repository, files)]
+        if has_unconfirmed_owner(self._node, self._node.coterie.repositories.get(repository.id) or repository):
+            problems.append(
+                f"its owner has changed, so its jobs get no secrets; {advise_confirmation(repository.name)}"
+            )
         if repository.former_names:
             bound_names = self._registry.submitter.list_bound_repositories()
             problems += list_rename_problems(self._node, repository, bound_names, self._settings.rules.allow)

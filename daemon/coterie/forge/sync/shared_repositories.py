@@ -114,9 +114,9 @@ class SharedRepositories:
                     "install that App on the repository, and run the command on a server without an App of its own",
                 )
 
-    async def share(self, entry: AddedEntry, app: AppKey | None, others: Collection[str] = ()) -> None:
-        """Give a repository to the servers. The shared repositories in `others` get its token too."""
-        me, token = self.values.node.me, await self._store_token(entry) if entry.token else ""
+    async def share(self, entry: AddedEntry, app: AppKey | None, others: Collection[str] = (), name: str = "") -> None:
+        """Give the repository `name` to the servers. The shared repositories in `others` get its token too."""
+        me, token = self.values.node.me, await self._store_token(entry, name or entry.location) if entry.token else ""
         if app is not None and (self.app is None or encode_app_key(app) != encode_app_key(self.app)):
             await self.values.put(_build_credential(_APP), encode_app_key(app))
         shares = {id_: replace(self.shares[id_], token=token, giver=me) for id_ in others if id_ in self.shares}
@@ -128,14 +128,14 @@ class SharedRepositories:
                 await self.values.put(_build_share(id_), json.dumps(asdict(share)))
         await self._delete_unused(previous)
 
-    async def _store_token(self, entry: AddedEntry) -> str:
+    async def _store_token(self, entry: AddedEntry, purpose: str) -> str:
         """Return the name of a token's record, which all repositories with that token have in common."""
         text = f"{entry.location}\n{entry.token}"
         for record in self.values.list_secrets():
             if record.name.startswith(_TOKEN_PREFIX) and self.values.read(record) == text:
                 return record.name
         name = _TOKEN_PREFIX + secrets.token_hex(8)
-        await self.values.put(_build_credential(name), text)
+        await self.values.put(replace(_build_credential(name), repository_name=purpose), text)
         return name
 
     async def withdraw(self, repository_id: str) -> None:
@@ -153,7 +153,7 @@ class SharedRepositories:
             await self.values.delete(_build_credential(name))
 
     def describe(self, record: SharedRecord) -> CredentialView | None:
-        """Return how to replace a credential, or None if the record is not one that is in use."""
+        """Return how to replace or revoke a credential, or None if the record is not one."""
         repositories = {item.id: item for item in self.values.node.coterie.repositories}
         repositories |= {id_: pattern.as_repository() for id_, pattern in self.patterns.items()}
         users = [
@@ -162,7 +162,7 @@ class SharedRepositories:
             if record.name in share.credentials and (repository := repositories.get(id_))
         ]
         if not users:
-            return None
+            return _describe_unused(record)
         share, repository = users[0]
         command = format_share_command(f"{share.location}/{repository.full_name}")
         if record.name == _APP:
@@ -170,6 +170,15 @@ class SharedRepositories:
             return CredentialView(f"the key of the GitHub App {share.app}", fix)
         names = format_names(sorted(repository.name for _, repository in users))
         return CredentialView(f"the token for {names}", f"{command} --with-token")
+
+
+def _describe_unused(record: SharedRecord) -> CredentialView | None:
+    fix = "it is no longer in use; revoke it on the forge, unless you already have"
+    if record.name == _APP:
+        return CredentialView("an earlier key of a GitHub App", fix)
+    if record.name.startswith(_TOKEN_PREFIX):
+        return CredentialView(f"an earlier token for {record.repository_name or 'a forge'}", fix)
+    return None
 
 
 def format_share_command(url: str) -> str:

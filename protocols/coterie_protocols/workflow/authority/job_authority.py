@@ -61,6 +61,7 @@ class JobAuthority:
     is_fetched: bool = False
     is_debug: bool = False
     is_shadow: bool = False
+    has_unconfirmed_owner: bool = False
     requester: str = ""
     token: TokenAccess = "read"
     cache_scopes: tuple[str, ...] = ()
@@ -80,7 +81,7 @@ class JobAuthority:
     @property
     def gets_credentials(self) -> bool:
         """Whether the jobs may have a credential other than `github.token`, such as a secret or their machine's."""
-        return self.is_trusted and not self.is_shadow
+        return self.is_trusted and not self.is_shadow and not self.has_unconfirmed_owner
 
     @property
     def reads_shared_actions(self) -> bool:
@@ -95,7 +96,7 @@ class JobAuthority:
     def allows_secrets(self, scope: str) -> bool:
         """Return whether the run can read the shared secrets of an environment, of "" or of DEPENDABOT_SCOPE."""
         if scope == DEPENDABOT_SCOPE:
-            return self.origin == "dependabot" and not self.is_shadow
+            return self.origin == "dependabot" and not self.is_shadow and not self.has_unconfirmed_owner
         return self.gets_credentials and scope not in self.denied
 
     def filter_secrets(self, values: ScopedValues) -> ScopedValues:
@@ -131,6 +132,8 @@ class JobAuthority:
         else:
             source, secrets = "files that a machine submitted", "no shared secrets of protected environments"
             secrets += "" if self.is_debug else " without an approval"
+        if self.has_unconfirmed_owner:
+            secrets = "no secrets until an admin confirms the repository's new owner (see `coterie repository list`)"
         if self.is_shadow:
             source, secrets = f"a shadow run of {source}", "no secrets, environments or worker tasks"
         token = {
@@ -198,6 +201,7 @@ def derive_authority(
         is_fetched=is_fetched,
         is_debug=git.is_debug,
         is_shadow=git.is_shadow,
+        has_unconfirmed_owner=bool(git.unconfirmed_owner),
         requester=git.requester,
         token="read" if origin == "fork" or git.is_shadow or not is_fetched else "declared" if origin else "default",
         cache_scopes=_list_cache_scopes(event_git, cache_refs),

@@ -23,6 +23,11 @@ def rank_scope(scope: str) -> tuple[int, int, str]:
     return level, len(scope.replace("*", "")), scope
 
 
+def contains_scope(scope: str, other: str) -> bool:
+    """Return whether `scope` includes all repositories of `other`, going by their names."""
+    return matches_pattern(scope, other) if is_pattern_scope(scope) else scope in ("", other)
+
+
 def selects_repository(pattern: str, repository: "Repository | None", *, private_only: bool = False) -> bool:
     """Return whether a pattern applies to a recorded repository.
 

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from coterie.cluster.overview.home import DETAILS_MAX
+from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.features.people.web.routes import APPROVAL_LOOKUPS_MAX
 from coterie.features.people.web.sessions import PersonSessions
@@ -286,3 +287,23 @@ async def test_a_pull_request_does_not_show_the_result_of_an_older_commit(team: 
             await publish_record(web.member.peer.node, team.shop.id, record)
         newest, resolved, _ = await visit(script)
     assert ("success" in newest, "merge conflicts" in newest, "merge conflicts" in resolved) == (False, True, False)
+
+
+async def test_history_follows_a_rename_and_not_the_name(team: Team) -> None:
+    old_name = team.shop.name
+    async with team.start() as web:
+        node = web.member.peer.node
+        await web.overview.get_home(team.list_views())
+        team.shop = replace(team.shop, name=f"{old_name}-2", mode="added", former_names=old_name)
+        await save_repository(node, team.shop)
+        team.hidden = replace(team.hidden, mode="added")
+        await save_repository(node, team.hidden)
+        await delete_repository(node, team.hidden.id)
+        team.hidden = replace(team.hidden, id="recreated")
+        await save_repository(node, team.hidden)
+        home = await web.overview.get_home(team.list_views())
+    rows = {row.repository: row for row in home.repositories}
+    assert old_name not in rows
+    assert rows[team.shop.name].results == ("success", "success", "failure")
+    assert rows[team.hidden.name].results == ()
+    assert rows[f"{team.hidden.name} (former)"].results

@@ -209,3 +209,12 @@ async def test_the_webhook_follows_its_secret_without_a_restart(tmp_path: Path) 
         with pytest.raises(httpx.ConnectError):
             await deliver("second")
         nursery.cancel_scope.cancel()
+
+
+async def test_the_token_of_a_removed_repository_stays_on_the_list_to_rotate(team: Team) -> None:
+    async with team.open() as admin:
+        view = await team.share(admin, token="first-token")
+        await admin.service.remove("acme/app", is_local=False)
+        [record] = admin.given.list_readable_by(key(SERVER).peer_id)
+        assert admin.service.added.shared.describe(record).name == f"an earlier token for {view.repository}"
+        assert admin.given.list_readable_by(key(LAPTOP).peer_id) == []

@@ -30,20 +30,8 @@ class Sources:
 
     def iter_repository(self, name: str) -> Iterator[IndexEntry]:
         """Iterate over a repository's runs, newest first, including those from before it was renamed."""
-        name, repositories = name.lower(), self.service.peer.node.coterie.repositories
-        former = {
-            (old, record.id)
-            for record in repositories
-            if record.name.lower() == name
-            for old in record.former_names.lower().split()
-        }
-        former_names = {old for old, _ in former}
-        for entry in self.index.iter_newest() if name else ():
-            used = entry.repository.lower()
-            # Another repository may have taken a former name.
-            provenance = repositories.get_provenance(entry.run) if used in former_names else None
-            if used == name or (provenance and (used, provenance.repository_id) in former):
-                yield entry
+        entries = self.index.iter_newest() if name else ()
+        return (entry for entry in entries if entry.repository.lower() == name.lower())
 
     async def fetch_records(self, results: Sequence[DoneRecord]) -> list[tuple[JobSteps, ...] | None]:
         """Return the step records of each result, or None if they are unavailable."""

@@ -1,0 +1,52 @@
+"""Tests that a repository's secrets wait for an admin after its owner has changed."""
+
+import pytest
+
+from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner
+from coterie_protocols.errors import NotAllowed
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from daemon.forge.sync.test_patterns import acme, forge  # noqa: F401
+from daemon.forge.sync.test_shared_repositories import Team
+from support.fake_forge import rest
+from support.servers import SERVER
+
+pytestmark = pytest.mark.slow
+
+
+def is_withheld(member) -> bool:
+    [repository] = member.replica.coterie.repositories
+    git = RunMetadata().with_provenance(repository.build_provenance())
+    return bool(mark_unconfirmed_owner(member.replica, git).unconfirmed_owner)
+
+
+async def test_only_an_explicit_confirmation_releases_the_secrets(acme, monkeypatch) -> None:  # noqa: F811
+    member = acme.member
+    url = f"{acme.forge.url}/acme/app"
+    await acme.add_pattern(token="first-token")
+    assert not is_withheld(member)
+
+    monkeypatch.setattr(rest, "OWNER_ID", 666)
+    acme.forge.state.push("acme/app", {"a": "2"})
+    await member.poll()
+    assert is_withheld(member)
+    assert "--confirm-owner" in member.service.list_repositories()[0].problem
+
+    await member.service.add(url, "", "second-token", None)
+    assert is_withheld(member), "replacing a token confirms nothing"
+    await member.service.remove("acme/app", is_local=False)
+    await member.service.add(url, "", "", None)
+    assert is_withheld(member), "a removal forgets nothing"
+
+    view = await member.service.add(url, "", "", None, confirms_owner=True)
+    assert not is_withheld(member)
+    assert view.problems == ()
+
+    monkeypatch.setattr(rest, "OWNER_ID", 667)
+    await member.service.add(url, "", "", None)
+    assert is_withheld(member)
+
+
+async def test_a_server_cannot_confirm_an_owner(forge, tmp_path) -> None:  # noqa: F811
+    async with Team(tmp_path, forge).open(SERVER) as server:
+        with pytest.raises(NotAllowed, match="only an admin"):
+            await server.service.add(f"{forge.url}/acme/app", "", "first-token", None, confirms_owner=True)
