@@ -120,3 +120,16 @@ async def copy(source: trio.abc.Stream, target: trio.abc.Stream, cancel_scope: t
         while data := await source.receive_some(65536):
             await target.send_all(data)
     cancel_scope.cancel()
+
+
+async def test_closing_in_a_cancelled_task_releases_the_socket() -> None:
+    near, far = map(trio.SocketStream, trio.socket.socketpair())
+    client = WebSocket(near, ConnectionType.CLIENT)
+    async with near, far:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(WebSocket(far, ConnectionType.SERVER).accept_upgrade)
+            await client.request_upgrade("here")
+        with trio.CancelScope() as scope:
+            scope.cancel()
+            await client.close()
+        assert near.socket.fileno() == -1

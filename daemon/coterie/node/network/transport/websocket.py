@@ -89,12 +89,13 @@ class WebSocket(ReadWriteCloser):
 
     async def close(self) -> None:
         """Send a close frame and close the stream without waiting for a reply."""
-        with trio.move_on_after(CLOSE_TIMEOUT_S):
+        try:
             if not self._closed and self._upgraded:
                 self._closed = True
-                with suppress(ConnectionClosedError):
+                with trio.move_on_after(CLOSE_TIMEOUT_S), suppress(ConnectionClosedError):
                     await self._send(CloseConnection(code=1000))
-        await trio.aclose_forcefully(self.stream)
+        finally:
+            await trio.aclose_forcefully(self.stream)
 
     def get_remote_address(self) -> tuple[str, int] | None:
         """Return the address of the peer or its reverse proxy."""
