@@ -45,7 +45,7 @@ GET /repos/{owner}/{repo}/environments/{environment_name}/deployment-branch-poli
 GET /repos/{owner}/{repo}/issues/comments, POST /repos/{owner}/{repo}/issues/{issue_number}/comments
 POST /repos/{owner}/{repo}/issues/comments/{comment_id}/reactions
 GET /repos/{owner}/{repo}/collaborators/{username}/permission
-GET /orgs/{org}/actions/secrets
+GET /orgs/{org}/actions/secrets, GET /repos/{owner}/{repo}/actions/secrets
 GET /orgs/{org}/teams/{team_slug}, GET /orgs/{org}/teams/{team_slug}/memberships/{username}
 """
 CHECKSUMS = {

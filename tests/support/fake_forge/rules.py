@@ -114,6 +114,12 @@ def list_organization_secrets(call):
     return make_json_reply({"total_count": len(secrets), "secrets": secrets})
 
 
+def list_repository_secrets(call):
+    times = dict.fromkeys(("created_at", "updated_at"), "2026-01-01T00:00:00Z")
+    names = call.forge.state.repository_secrets.get("{owner}/{repo}".format(**call.parameters), [])
+    return make_json_reply({"total_count": len(names), "secrets": [{"name": name, **times} for name in names]})
+
+
 def get_app(call: RouteCall) -> Reply:
     """Apps: anyone can look up a public App."""
     if call.parameters["app_slug"] != "github-actions":
@@ -151,4 +157,8 @@ ROUTES: dict[str, Route] = {
         f"GET {_ENVIRONMENT}/variables": list_variables,
         f"GET {_ENVIRONMENT}/deployment-branch-policies": list_branch_policies,
     }.items()
-} | {"GET /apps/{app_slug}": get_app, "GET /orgs/{org}/actions/secrets": list_organization_secrets}
+} | {
+    "GET /apps/{app_slug}": get_app,
+    "GET /orgs/{org}/actions/secrets": list_organization_secrets,
+    "GET /repos/{owner}/{repo}/actions/secrets": list_repository_secrets,
+}

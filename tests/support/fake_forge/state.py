@@ -113,6 +113,7 @@ class ForgeState:
     repos: dict[str, Repo] = field(default_factory=dict)
     users: set[str] = field(default_factory=set)
     """The owners that are users. All other owners are organizations."""
+    repository_secrets: dict[str, list[str]] = field(default_factory=dict)
     organization_secrets: dict[str, str] = field(default_factory=dict)
     """The visibility of each secret, by name."""
     accounts: dict[str, int] = field(default_factory=dict)

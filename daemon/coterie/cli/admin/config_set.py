@@ -109,6 +109,7 @@ def _report_effect(path: Path, name: str) -> None:
     except UserError as error:
         print_message(f"cannot ask the daemon whether it needs a restart: {error.message}")
         return
+    _warn_about_shared_value(name)
     if Path(status["file"]).resolve() != path.resolve():
         print_message(f"warning: the running daemon reads another file, {status['file']}")
     elif status["error"]:
@@ -117,3 +118,16 @@ def _report_effect(path: Path, name: str) -> None:
         print_message("to apply the change, run: coterie restart")
     else:
         print_message("the running daemon needs no restart")
+
+
+def _warn_about_shared_value(name: str) -> None:
+    from coterie.client.calls.connection import OptionalRoute
+
+    with OptionalRoute():
+        shared: SharedSettingsDocument = get_client(None).get("/v1/settings/shared")
+        for item in shared["settings"]:
+            is_related = item["name"].partition(".")[0] == name.partition(".")[0]
+            if is_related and item["state"] == "overridden":
+                print_message(
+                    f"warning: the other machines keep the shared {item['name']}; to replace it, add --shared"
+                )

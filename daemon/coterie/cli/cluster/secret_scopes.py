@@ -98,6 +98,13 @@ def warn_about_overriding_values(values: Sequence[ValueDocument], value: ValueDo
         print_message(f"  these repositories keep their own value: {format_names(names)}")
 
 
+def warn_about_shared_value(values: Sequence[ValueDocument], local: ValueDocument) -> None:
+    """Warn if a local value has not replaced the shared one with the same scope."""
+    shared = (item for item in values if item.get("is_shared") and item["name"] == local["name"])
+    if format_scope(local) in map(format_scope, shared):
+        print_message("  warning: the shared value stays, and takes precedence; to replace it, use --shared")
+
+
 def resolve_repository_name(client: Client, repository: str) -> str:
     """Return the name under which the values for `repository` are listed. Raise BadValue if it names no repository.
 

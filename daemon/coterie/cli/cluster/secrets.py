@@ -20,6 +20,7 @@ from coterie.cli.cluster.secret_scopes import (
     warn_about_clone,
     warn_about_overriding_values,
     warn_about_registrations,
+    warn_about_shared_value,
     warn_repository_access,
 )
 from coterie.cli.lazy import CommandGroup
@@ -189,6 +190,7 @@ def _report_value(client: Client, kind: ValueKind, document: ValueDocument, as_j
         )
         warn_about_registrations(client, document.get("repository", ""))
         warn_about_clone(client, document.get("repository", ""))
+        warn_about_shared_value(client.list_values(kind)["values"], document)
     if kind == "secret":
         warn_repository_access(client, document)
 

@@ -5,6 +5,7 @@ Pollers only add to a repository's set of owners. A poller with old state theref
 """
 
 import shlex
+from collections.abc import Iterator
 from typing import Final
 
 from coterie.cluster.repository_records import update_notes
@@ -17,14 +18,26 @@ from coterie_protocols.sync.messages import OWNERS_VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 OWNERS: Final = "owners"
-"""The subject of the topic with the ID of every owner that a repository has had. It outlasts a removal."""
+"""The subject of the topic with the name, by ID, of every owner that a repository has had. It outlasts a removal."""
 CONFIRMED_TOPIC: Final = f"{SHARED_TOPIC_PREFIX}owners"
 
 
 async def record_owner(node: Node, repository: Repository) -> None:
     """Add the owner in a record to the repository's owners. Raise UserError on failure."""
-    if repository.owner_id:
-        await update_notes(node, build_topic(repository.id, OWNERS), {repository.owner_id: "true"})
+    topic = build_topic(repository.id, OWNERS)
+    if not repository.owner_id or repository.owner_id in node.coterie.get_notes(topic):
+        return
+    owners = {repository.owner_id: repository.hosted_owner}
+    if node.coterie.repositories.get(repository.id) is None:  # a pattern may be meant for an earlier account
+        owners |= dict.fromkeys(_list_accounts_named(node, repository.hosted_owner), repository.hosted_owner)
+    await update_notes(node, topic, owners)
+
+
+def _list_accounts_named(replica: ReplicaQueries, name: str) -> Iterator[str]:
+    repositories = replica.coterie.repositories
+    for repository in (*repositories, *repositories.list_removed()):
+        owners = replica.coterie.get_notes(build_topic(repository.id, OWNERS))
+        yield from (id_ for id_, note in owners.items() if note.text == name)
 
 
 async def confirm_owner(node: Node, repository: Repository) -> None:

@@ -19,6 +19,7 @@ class MigratedWorkflowDocument(TypedDict):
 class MissingSecretDocument(TypedDict):
     name: str
     environment: str
+    is_override: NotRequired[bool]
 
 
 class RequiredCheckDocument(TypedDict):

@@ -152,7 +152,11 @@ class OrganizationMigration:
         users = defaultdict[tuple[str, str], list[str]](list)
         for name, document in documents.items():
             for secret in document["secrets"] if self._pattern else ():
-                users[secret["name"], secret["environment"]].append(name)
+                if secret.get("is_override"):
+                    command = format_secret_command(secret["name"], secret["environment"], name)
+                    yield f"{command}  # its own value, not the organization's"
+                else:
+                    users[secret["name"], secret["environment"]].append(name)
         public = {item["repository"] for item in self.client.repositories()["repositories"] if item["is_public"]}
         for key, names in sorted(users.items()):
             private = [name for name in names if name not in public]

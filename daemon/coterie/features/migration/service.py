@@ -35,6 +35,7 @@ from coterie.forge.permissions import find_command_obstacles
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.listing import list_expiries, list_handover_problems
+from coterie.forge.sync.owner_secrets import list_overridden_secrets
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
 from coterie_protocols.workflow.secrets.secret_usage import ALL, RUNNER_DEBUG_NAMES
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, list_token_names
@@ -116,7 +117,9 @@ class MigrationService:
                     )
                     for file, item in state.assessments.items()
                 ),
-                secrets=self._list_missing_secrets(state, chosen if files or (step == "move" and is_dry_run) else ()),
+                secrets=await self._list_missing_secrets(
+                    state, chosen if files or (step == "move" and is_dry_run) else ()
+                ),
                 checks=tuple(
                     RequiredCheckView(check.name, check.branch, (*state.find_providers(check),), bool(check.app_id))
                     for check in state.rules or ()
@@ -162,12 +165,16 @@ class MigrationService:
             ]
         return notes
 
-    def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:
+    async def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:
         """Return the unset secrets of `files`, or else of all workflows that can move."""
+        overridden = await list_overridden_secrets(
+            require_api(state.workflows.subscription), state.repository.full_name
+        )
         known = {
             (item.name, item.environment)
             for item in self.sharing.store.iter_applicable(state.repository.id)
             if item.kind == "secret" and item.environment != DEPENDABOT_SCOPE
+            if item.name not in overridden or item.repository_id == state.repository.id
         }
         built_in = {ALL, *RUNNER_DEBUG_NAMES, *list_token_names(state.repository.host_type)}
 
@@ -179,5 +186,7 @@ class MigrationService:
         for item in (item for item in state.assessments.values() if not item.obstacles):
             for name in item.usage.secrets - built_in if item.file in files or not files else ():
                 scopes = item.environments_by_secret.get(name) or {""}
-                missing |= {MissingSecretView(name, scope) for scope in scopes if not is_set(name, scope)}
+                missing |= {
+                    MissingSecretView(name, scope, name in overridden) for scope in scopes if not is_set(name, scope)
+                }
         return tuple(sorted(missing, key=lambda secret: (secret.name, secret.environment)))

@@ -29,6 +29,8 @@ class MissingSecretView:
 
     name: str
     environment: str
+    is_override: bool = False
+    """Whether the repository replaces its organization's value, so that a value for a pattern would be wrong."""
 
 
 @dataclass(frozen=True, slots=True)

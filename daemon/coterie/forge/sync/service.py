@@ -298,9 +298,8 @@ class RepositoryService:
         view = build_repository_view(self._node, repository, self._find_poller(repository), state, problem)
         problems = [*view.problems, *list_duplicate_problems(repository, files)]
         if has_unconfirmed_owner(self._node, self._node.coterie.repositories.get(repository.id) or repository):
-            problems.append(
-                f"its owner has changed, so its jobs get no secrets; {advise_confirmation(repository.name)}"
-            )
+            warning = f"its owner has changed, so its jobs get no secrets; {advise_confirmation(repository.name)}"
+            view = replace(view, warnings=(warning, *view.warnings))
         if repository.former_names:
             bound_names = self._registry.submitter.list_bound_repositories()
             problems += list_rename_problems(self._node, repository, bound_names, self._settings.rules.allow)

@@ -553,3 +553,14 @@ async def test_a_migration_can_share_its_repository_with_the_servers(world: Worl
     [repository] = world.harness.service.list_repositories()
     assert repository.is_shared
     assert not list(world.harness.service.added.entries), "later steps use the shared token"
+
+
+@pytest.mark.slow
+async def test_a_wider_secret_does_not_stand_in_for_a_repositorys_override(world: World) -> None:
+    world.github.state.organization_secrets = {"COVERAGE": "all", "DEPLOY": "all"}
+    world.github.state.repository_secrets = {"acme/app": ["COVERAGE"]}
+    for name in ("COVERAGE", "DEPLOY"):
+        await world.service.sharing.set_value("secret", "", "", name, "the organization's")
+    [missing] = (await world.migrate("plan")).secrets
+    assert missing.name == "COVERAGE"
+    assert missing.is_override

@@ -2,7 +2,9 @@
 
 import pytest
 
+from coterie.cluster.health_checks import _check_added
 from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner
+from coterie.cluster.triggers.views import TriggerServices
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.forge.sync.test_patterns import acme, forge  # noqa: F401
@@ -29,7 +31,8 @@ async def test_only_an_explicit_confirmation_releases_the_secrets(acme, monkeypa
     acme.forge.state.push("acme/app", {"a": "2"})
     await member.poll()
     assert is_withheld(member)
-    assert "--confirm-owner" in member.service.list_repositories()[0].problem
+    [check] = _check_added(TriggerServices(None, None, member.service))
+    assert "--confirm-owner" in check.value
 
     await member.service.add(url, "", "second-token", None)
     assert is_withheld(member), "replacing a token confirms nothing"
@@ -39,7 +42,7 @@ async def test_only_an_explicit_confirmation_releases_the_secrets(acme, monkeypa
 
     view = await member.service.add(url, "", "", None, confirms_owner=True)
     assert not is_withheld(member)
-    assert view.problems == ()
+    assert view.warnings == ()
 
     monkeypatch.setattr(rest, "OWNER_ID", 667)
     await member.service.add(url, "", "", None)
@@ -50,3 +53,15 @@ async def test_a_server_cannot_confirm_an_owner(forge, tmp_path) -> None:  # noq
     async with Team(tmp_path, forge).open(SERVER) as server:
         with pytest.raises(NotAllowed, match="only an admin"):
             await server.service.add(f"{forge.url}/acme/app", "", "first-token", None, confirms_owner=True)
+
+
+async def test_a_new_repository_of_an_account_that_took_the_owners_name_needs_confirmation(acme, monkeypatch) -> None:  # noqa: F811
+    service = acme.member.service
+    await service.add(f"{acme.forge.url}/acme/app", "", "first-token", None)
+    monkeypatch.setattr(rest, "OWNER_ID", 666)
+    for name in ("fresh", "next"):
+        acme.create(name)
+    view = await service.add(f"{acme.forge.url}/acme/fresh", "", "first-token", None)
+    assert "--confirm-owner" in view.warnings[0]
+    view = await service.add(f"{acme.forge.url}/acme/next", "", "first-token", None, confirms_owner=True)
+    assert view.warnings == ()
