@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 _VALUE_CHARS_MAX = 120
 LOST_ADMIN_HINT = "if an admin's machine is lost, use the recovery key; for the steps, run: coterie recovery status"
 """Follows every hint that sends the user to an admin's machine."""
-MISSING_ROLE_HINT = "ask an admin to add that role to this machine's roles with `coterie peer role`"
+MISSING_ROLE_HINT = "ask an admin to add that role with `coterie peer role NAME --add ROLE`"
 
 
 class BadMessage(Exception):

@@ -120,7 +120,8 @@ class MachineStatus:
     """The capacity and condition of a machine.
 
     All of its jobs together may reserve `total`, and a single job may request `per_job`. `load_percent` is the load
-    average per CPU. While `pause_reason` is set, the machine claims no new jobs.
+    average per CPU. While `pause_reason` is set, the machine claims no new jobs. If it `is_unfit`, that reason is a
+    fault, and the machine also hands over its other duties.
     """
 
     total: Resources = NO_RESOURCES
@@ -130,6 +131,7 @@ class MachineStatus:
     pause_reason: str = ""
     has_battery: bool = False
     is_often_absent: bool = False
+    is_unfit: bool = False
 
     def is_much_busier_than(self, other: "MachineStatus") -> bool:
         """Return whether this machine is heavily loaded, and has at least twice the load of the other."""
@@ -145,6 +147,7 @@ def machine_to_value(machine: MachineStatus) -> "Value":
         "paused": machine.pause_reason,
         **({"battery": True} if machine.has_battery else {}),
         **({"absent": True} if machine.is_often_absent else {}),
+        **({"unfit": True} if machine.is_unfit else {}),
     }
 
 
@@ -163,6 +166,7 @@ def parse_machine_untrusted(value: object) -> MachineStatus:
         pause_reason=fields.text("paused", PAUSE_REASON_CHARS_MAX),
         has_battery=fields.raw("battery") is True,
         is_often_absent=fields.raw("absent") is True,
+        is_unfit=fields.raw("unfit") is True,
     )
 
 

@@ -64,6 +64,7 @@ BENCHES: Final = {
     "scale": "unit cost at small and large scale",
     "store": "the store in isolation",
     "disk": "disk usage of runs",
+    "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
     "submit": "an execution over the socket",

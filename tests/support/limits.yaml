@@ -179,6 +179,8 @@ Network:
   coterie.node.store.blobs.partial_files:RETAINED_S_MAX: Retention of an unfinished download
 
 Disk and history:
+  coterie.cluster.repair.repairer:AWAY_S_MAX: Absence after which a machine's copies of files are replaced
+  coterie.cli.cluster.hand_over:HAND_OVER_S_MAX: Hand-over of a departing machine's files
   coterie.cluster.retention.collector:INTERVAL_S: Interval between cleanups
   coterie.cluster.retention.eviction:GRACE_PERIOD_MS:
     Time after its last use in which a file is never deleted, except for container images

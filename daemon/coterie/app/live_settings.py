@@ -19,7 +19,11 @@ from coterie_protocols.stimuli import OfferChanged
 
 
 def subscribe_jobs(
-    reloader: SettingsReloader, components: DaemonComponents, daemon: DaemonService, audit_log: JobAuditLog
+    reloader: SettingsReloader,
+    components: DaemonComponents,
+    daemon: DaemonService,
+    audit_log: JobAuditLog,
+    monitor: MachineMonitor,
 ) -> list[BackgroundTask]:
     """Reload the settings that determine which jobs run here, and how. Return the tasks that inform the replica."""
     list_names = partial(list_marked, type(reloader.initial))
@@ -30,9 +34,7 @@ def subscribe_jobs(
     )
     return [
         reloader.rerun_on_change(list_names(Live.OFFER), partial(_announce_offer, components)),
-        reloader.rerun_on_change(
-            list_names(Live.CAPACITY), MachineMonitor(components.peer.deliver, components.store).run
-        ),
+        reloader.rerun_on_change(list_names(Live.CAPACITY), monitor.run),
     ]
 
 

@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import datetime
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -14,7 +15,13 @@ from coterie.app.absences import Absences
 from coterie.node.ports.events import Store
 from coterie.settings.job_defaults import compute_default_job_memory
 from coterie.settings.settings import Settings
-from coterie.system.disk import compute_default_job_disk
+from coterie.system.disk import (
+    DISK_FULL_HINT,
+    FIT_ABOVE_RESERVES,
+    UNFIT_BELOW_RESERVES,
+    compute_default_job_disk,
+    measure_headroom,
+)
 from coterie.system.gpus import detect_gpus
 from coterie.system.machine import count_cpus
 from coterie.system.owner_activity import is_on_battery, is_portable, read_cpu_times
@@ -23,6 +30,7 @@ from coterie_protocols.resources import AMOUNT_MAX, MachineStatus, Resources
 from coterie_protocols.stimuli import MachineMeasured
 
 MEASUREMENT_INTERVAL_S: Final = 10.0
+NEARLY_FULL: Final = "its disk is nearly full"
 
 log = structlog.get_logger(__name__)
 
@@ -55,7 +63,10 @@ def measure_machine(settings: Settings, owner_cpu_percent: float = 0.0) -> Machi
 class MachineMonitor:
     """Measures the machine periodically, and passes each measurement to `deliver`."""
 
-    def __init__(self, deliver: Callable[[MachineMeasured], Awaitable[None]], store: Store) -> None:
+    def __init__(self, deliver: Callable[[MachineMeasured], Awaitable[None]], store: Store, data_dir: Path) -> None:
+        self._data_dir = data_dir
+        self._machine: MachineStatus | None = None
+        self._fault = ""
         self._deliver = deliver
         self._store = store
         self._owner_cpu_percent = 0.0
@@ -71,6 +82,37 @@ class MachineMonitor:
                 log.warning("cannot measure this machine; announcing the previous values", reason=str(error))
             else:
                 is_often_absent = absences.record_presence(unix_ms() // 1000)
-                await self._deliver(MachineMeasured(replace(machine, is_often_absent=is_often_absent)))
+                self._machine = replace(machine, is_often_absent=is_often_absent)
+                self._check_disk()
+                await self._report()
             await trio.sleep(MEASUREMENT_INTERVAL_S)
             self._owner_cpu_percent = read_cpu_times().compute_owner_percent(cpu_times) if cpu_times else 0.0
+
+    async def find_fault(self) -> str:
+        """Check the disk now, because it can fill up between two measurements."""
+        if self._check_disk():
+            await self._report()
+        return self._fault
+
+    def _check_disk(self) -> bool:
+        """Update the fault, and return whether it has changed."""
+        reserves = FIT_ABOVE_RESERVES if self._fault else UNFIT_BELOW_RESERVES
+        try:
+            fault = NEARLY_FULL if measure_headroom(self._data_dir, reserves) < 0 else ""
+        except OSError as error:
+            fault = f"its data directory is unavailable: {error.strerror}"
+        if fault == self._fault:
+            return False
+        if fault:
+            log.warning("this machine is leaving its work to the others", reason=fault, remedy=DISK_FULL_HINT)
+        else:
+            log.info("this machine is fit for work again")
+        self._fault = fault
+        return True
+
+    async def _report(self) -> None:
+        if (machine := self._machine) is None:
+            return
+        if self._fault:
+            machine = replace(machine, pause_reason=self._fault, is_unfit=True)
+        await self._deliver(MachineMeasured(machine))

@@ -16,6 +16,7 @@ from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
 from coterie.app.live_settings import subscribe_jobs, subscribe_retention
+from coterie.app.machine_monitor import MachineMonitor
 from coterie.app.peer_settings import build_retention_limits
 from coterie.app.runner_settings import build_isolation_view, build_runner_settings
 from coterie.app.sharing import check_sharing, describe_credential
@@ -24,10 +25,15 @@ from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.debugging.paused_jobs import PausedJobs
 from coterie.cluster.debugging.tunnels import SHELL_SERVICE, ShellTunnels
 from coterie.cluster.diagnosis.authority import name_requesters, read_trigger
+from coterie.cluster.incidents import check_machines
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.repair.departures import Departures
+from coterie.cluster.repair.exchange import REPAIR_SERVICE
+from coterie.cluster.repair.local_files import DiskFiles
+from coterie.cluster.repair.repairer import Repairer
 from coterie.cluster.retention.collector import BlobCollector
 from coterie.cluster.retention.disk import DiskService
 from coterie.cluster.retention.inventory import Inventory
@@ -107,7 +113,12 @@ def build_services(
     inventory = _build_inventory(settings, components)
     collector = _build_collector(settings, components, inventory)
     subscribe_retention(reloader, components, collector)
+    files = DiskFiles(inventory, components.blobs, blob_fetcher, settings.data_dir)
+    repairer = Repairer(node, network.streams, files)
+    network.streams.register(REPAIR_SERVICE, repairer.server.handle_stream)
+    monitor = MachineMonitor(peer.deliver, components.store, settings.data_dir)
     extensions = Extensions()
+    extensions.checks.append(partial(check_machines, node))
     daemon = _build_service(
         settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, extensions
     )
@@ -203,7 +214,7 @@ def build_services(
         audit_log=audit_log,
         tasks=tasks,
         discovered_runs=DiscoveredRuns(settings.policy.allow, node, components.blobs, daemon.submitter),
-        disk=DiskService(settings.data_dir, inventory, collector),
+        disk=DiskService(settings.data_dir, inventory, collector, repairer.measure),
         overview=overview,
         membership=MembershipService(
             peer,
@@ -213,6 +224,7 @@ def build_services(
             daemon.invite,
             older_releases,
             partial(describe_credential, shared_repositories),
+            Departures(node, repairer, files),
         ),
         settings=reloader,
         shared_settings=shared_settings,
@@ -224,11 +236,12 @@ def build_services(
     # After a failure in the main loop, the replica may be ahead of its store, so the daemon must stop.
     essential: list[BackgroundTask] = [
         components.checks.run,
-        partial(peer.run, network, blob_fetcher, runner, launcher),
+        partial(peer.run, network, blob_fetcher, runner, launcher, monitor.find_fault),
     ]
     restartable: list[BackgroundTask] = [
         blob_fetcher.run,
         collector.run,
+        repairer.run,
         _build_spare_preparer(components, collector).run,
         job_api.run,
         paused_jobs.run,
@@ -241,7 +254,7 @@ def build_services(
         repositories.run,
         reloader.rerun_on_change(("run_links",), lambda _: links.publish_url()),
         reloader.run,
-        *subscribe_jobs(reloader, components, daemon, audit_log),
+        *subscribe_jobs(reloader, components, daemon, audit_log, monitor),
         reporting.run,
         *extensions.tasks,
     ]

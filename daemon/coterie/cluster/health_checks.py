@@ -1,7 +1,7 @@
 """Health checks of a daemon and its coterie, with suggested fixes, for the dashboard and `coterie doctor`."""
 
 import shlex
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
 from typing import Final, Literal
@@ -20,7 +20,7 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
-from coterie.formats.findings import group_findings
+from coterie.formats.findings import group_findings, identify_cause
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.node.network.path_advice import RELAY_HINT, Member
 from coterie.node.network.report import NetworkReport
@@ -209,17 +209,22 @@ class HealthChecks:
 
 
 def _check_added(triggers: TriggerServices) -> Iterator[CheckView]:
-    """Report each finding once, with the repositories that have it."""
+    """Report each cause once, with the repositories that it affects."""
     outages, patterns = triggers.find_outages(), triggers.repositories.list_patterns()
     yield from _group_checks("fail", outages.items(), REPOSITORY_LIST_HINT)
     if triggers.forge_status is not None:
         yield from check_repositories(triggers.forge_status.status(), outages)
     warnings = ((item.repository, text) for item in triggers.repositories.list_repositories() for text in item.warnings)
     fix = "follow that advice; it is checked again within an hour"
-    yield from _group_checks("warn", ((name, text) for name, text in warnings if text != outages.get(name)), fix)
+    yield from _group_checks("warn", _exclude_outages(warnings, outages), fix)
     findings = [(item.pattern, problem) for item in patterns for problem in item.problems]
     findings += [(item.repository, "waiting for an admin") for pattern in patterns for item in pattern.waiting]
-    yield from _group_checks("warn", findings, REPOSITORY_LIST_HINT)
+    yield from _group_checks("warn", _exclude_outages(findings, outages), REPOSITORY_LIST_HINT)
+
+
+def _exclude_outages(findings: Iterable[tuple[str, str]], outages: Mapping[str, str]) -> list[tuple[str, str]]:
+    causes = {identify_cause(*outage) for outage in outages.items()}
+    return [finding for finding in findings if identify_cause(*finding) not in causes]
 
 
 def _group_checks(level: Literal["warn", "fail"], findings: Iterable[tuple[str, str]], fix: str) -> list[CheckView]:
@@ -331,13 +336,13 @@ def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:
     yield CheckView("time", "warn", message, "run `timedatectl set-ntp true`, or check the other machines' clocks")
 
 
-def check_repositories(discovery: DiscoveryView, outages: Collection[str] = ()) -> Iterator[CheckView]:
+def check_repositories(discovery: DiscoveryView, outages: Mapping[str, str] = {}) -> Iterator[CheckView]:
     """Report the owners, repositories, webhook and runner queues that have errors, except for the `outages`."""
     sources = [(view.owner, view.problem) for view in discovery.owners]
     sources += [(view.repository, view.problem) for view in discovery.repositories]
     sources += [(view.address, view.problem) for view in (discovery.webhook,) if view is not None]
     findings = ((source, problem) for source, problem in sources if problem and source not in outages)
-    yield from _group_checks("warn", findings, GITHUB_STATUS_HINT)
+    yield from _group_checks("warn", _exclude_outages(findings, outages), GITHUB_STATUS_HINT)
     if sources and not outages and not any(problem for _, problem in sources):
         yield CheckView("repositories", "ok", "all were polled successfully")
     for queue in discovery.runner_queues:

@@ -22,8 +22,11 @@ import trio
 from coterie.node.peer.peer import Peer
 from coterie.node.peer.worker_tasks import INPUT, NO_PLAN, SINGLETON_RUN_PREFIX, AssignedTask
 from coterie.node.ports.blobs import Blobs
+from coterie.system.disk import DiskFailed
 from coterie_protocols.clock.ops import Submit, TriggerKey
+from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
+from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.claims.assignment import rank
@@ -170,11 +173,18 @@ class ClusterSingletonTasks:
         online = replica.members.online
         return rank(hashlib.sha256(key.encode()).digest(), online).index(replica.me)
 
+    def _store_plan(self) -> Cid:
+        """No holder reads the plan, so a machine with a full disk can still take a duty, such as saying so."""
+        try:
+            return self.blobs.put(NO_PLAN)
+        except DiskFailed:
+            return compute_file_cid(NO_PLAN)
+
     async def _submit(self, name: str, number: int) -> bool:
         op = Submit(
             workflow=SINGLETON_RUN_PREFIX + name,
             event=TASK_EVENT,
-            plan=self.blobs.put(NO_PLAN),
+            plan=self._store_plan(),
             source=None,
             inputs={INPUT: "null"},
             priority=1.0,

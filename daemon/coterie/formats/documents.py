@@ -1069,6 +1069,7 @@ class DeploymentDocument(TypedDict):
     is_trial: bool
     is_interrupted: NotRequired[bool]
     job_name: NotRequired[str]
+    machine: NotRequired[str]
 
 
 class PendingDeploymentDocument(TypedDict):
@@ -1079,6 +1080,7 @@ class PendingDeploymentDocument(TypedDict):
     is_rollback: NotRequired[bool]
     compare_url: NotRequired[str]
     overtaken_by: NotRequired[str | None]
+    interrupted: NotRequired[DeploymentDocument | None]
 
 
 class PendingDeploymentsDocument(TypedDict):
@@ -1091,6 +1093,7 @@ class EnvironmentHistoryDocument(TypedDict):
     environment: str
     current: DeploymentDocument | None
     history: list[DeploymentDocument]
+    interrupted: NotRequired[DeploymentDocument | None]
 
 
 class WaitingDeploymentDocument(TypedDict):
@@ -1136,6 +1139,12 @@ class TimingsDocument(TypedDict):
     schema: Literal["coterie.timings/1"]
 
 
+class LostFilesDocument(TypedDict):
+    files: dict[str, int]
+    runs: list[str]
+    unasked: list[str]
+
+
 class ReadableSecretDocument(TypedDict):
     name: str
     environment: str
@@ -1157,7 +1166,19 @@ class RemovalDocument(TypedDict):
     unaware: NotRequired[list[str]]
     was_signer: NotRequired[bool]
     credentials: NotRequired[list[CredentialDocument]]
+    lost_files: NotRequired[LostFilesDocument | None]
     schema: Literal["coterie.removal/1"]
+
+
+class SingleCopiesDocument(TypedDict):
+    files: int
+    bytes: int
+
+
+class HandOverDocument(TypedDict):
+    remaining: SingleCopiesDocument | None
+    is_finished: bool
+    schema: Literal["coterie.hand-over/1"]
 
 
 class ReplacementDocument(TypedDict):
@@ -1177,6 +1198,7 @@ class RolesDocument(TypedDict):
     was_signer: NotRequired[bool]
     credentials: NotRequired[list[CredentialDocument]]
     warning: NotRequired[str]
+    lost_roles: NotRequired[list[str]]
     schema: Literal["coterie.roles/1"]
 
 
@@ -1255,6 +1277,7 @@ class DiskDocument(TypedDict):
     workflows: list[WorkflowSizeDocument]
     kept_runs: list[str]
     found_bytes: int
+    single_copies: NotRequired[SingleCopiesDocument | None]
     schema: Literal["coterie.disk/1"]
 
 

@@ -46,6 +46,9 @@ _ERRNO_MESSAGES: Final = {
 DISK_FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
 RESERVED_BYTES_MAX: Final = 256 * 1024**2
 _RESERVED_DIVISOR: Final = 16
+UNFIT_BELOW_RESERVES: Final = 1.25
+FIT_ABOVE_RESERVES: Final = 1.5
+"""The gap between the two keeps a machine from taking and dropping its duties with every file."""
 _JOB_DISK_MIN: Final = 1024**2
 """The lowest default disk limit of a job. Zero would mean no limit."""
 
@@ -111,15 +114,23 @@ def is_writable_dir(directory: Path) -> bool:
     return os.path.isdir(nearest) and os.access(nearest, os.R_OK | os.W_OK | os.X_OK)
 
 
+def _compute_reserve(disk: os.statvfs_result) -> int:
+    return min(RESERVED_BYTES_MAX, disk.f_blocks * disk.f_frsize // _RESERVED_DIVISOR)
+
+
+def measure_headroom(directory: Path, reserves: float) -> int:
+    """Return the free space beyond a multiple of the event store's reserve. It is negative if there is less."""
+    disk = os.statvfs(directory)
+    return disk.f_bavail * disk.f_frsize - int(reserves * _compute_reserve(disk))
+
+
 def write_with_reserve(file: int, data: bytes) -> None:
     """Write all of `data`, unless that would use the disk space reserved for the event store.
 
     The reserve is RESERVED_BYTES_MAX, or 1/16 of a small disk. Raise OSError on failure.
     """
     disk = os.fstatvfs(file)
-    if disk.f_bavail * disk.f_frsize < min(
-        RESERVED_BYTES_MAX, disk.f_blocks * disk.f_frsize // _RESERVED_DIVISOR
-    ) + len(data):
+    if disk.f_bavail * disk.f_frsize < _compute_reserve(disk) + len(data):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     remaining = memoryview(data)
     while remaining:

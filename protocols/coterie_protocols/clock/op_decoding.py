@@ -270,6 +270,7 @@ def _parse_release(fields: Fields) -> Release:
         reason=fields.text("reason", REASON_CHARS_MAX),
         stopped=fields.raw("stopped") is True,  # never an error: older peers ignore this field
         unstarted=fields.raw("unstarted") is True,
+        unfit=fields.raw("unfit") is True,
     )
 
 

@@ -121,6 +121,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "reason": op.reason,
                 **({"stopped": True} if op.stopped else {}),
                 **({"unstarted": True} if op.unstarted else {}),
+                **({"unfit": True} if op.unfit else {}),
             }
         case Done():
             return _done_to_value(op)

@@ -201,7 +201,8 @@ class Release:
     """The author's release of its claim, which allows the next attempt to be claimed immediately.
 
     `stopped` means that the author's daemon was killed while executing the task (see `task_results`). `unstarted`
-    assures that a protected task has not started under this claim, so that another claim may be granted.
+    assures that a protected task has not started under this claim, so that another claim may be granted. `unfit`
+    means that the author could not work, so that the task is not to blame.
     """
 
     run: RunId
@@ -211,6 +212,7 @@ class Release:
     reason: str
     stopped: bool = False
     unstarted: bool = False
+    unfit: bool = False
 
 
 @dataclass(frozen=True, slots=True)

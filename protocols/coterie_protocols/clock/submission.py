@@ -18,6 +18,8 @@ RULES_V3: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
 RULES_V4: Final = 4
 """The first version that limits the cancels for schedules and pruning, and counts one final run per trigger key."""
+RULES_V5: Final = 5
+"""The first version under which the release of an unfit member is not a lost attempt."""
 
 
 TaskRole = Literal["", "nested", "open", "lock", "close"]

@@ -183,7 +183,8 @@ class Contacts:
 
 def _get_offered_capacity(announcement: Announcement) -> tuple[object, ...]:
     pause_reason = announcement.machine.pause_reason if announcement.machine else ""
-    return announcement.labels, announcement.slots, announcement.leaving, announcement.workers, pause_reason
+    condition = announcement.leaving, announcement.draining, pause_reason
+    return announcement.labels, announcement.slots, announcement.workers, condition
 
 
 class MemberAddresses:

@@ -7,7 +7,7 @@ member is offline. A run keeps the rules under which it was submitted.
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RULES_V2, RULES_V3, Note
-from coterie_protocols.clock.submission import RULES_V4
+from coterie_protocols.clock.submission import RULES_V4, RULES_V5
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
@@ -17,6 +17,7 @@ from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import (
     FINALITY_VERSION,
     PEOPLE_VERSION,
+    REPAIR_VERSION,
     STRICT_CANCELS_VERSION,
     TRANSITIONS_VERSION,
 )
@@ -56,7 +57,7 @@ class MemberVersions:
         if not may_vouch(self.me, self.state.authority):
             raise NotAllowed(
                 "this machine may not act on behalf of people",
-                "an admin can add `vouch` to its roles with `coterie peer role`",
+                "an admin can run `coterie peer role NAME --add vouch`",
             )
         if self.find_outdated(PEOPLE_VERSION):  # they would ignore a person's cancellation, and fail an approved job
             raise NotAllowed("people can act only once every machine runs 0.4.0 or later", "see: coterie doctor")
@@ -65,7 +66,9 @@ class MemberVersions:
         """Return the version of the rules for a run that is submitted now."""
         if self.find_outdated():
             return RULES_V2
-        return RULES_V3 if self.find_outdated(STRICT_CANCELS_VERSION) else RULES_V4
+        if self.find_outdated(STRICT_CANCELS_VERSION):
+            return RULES_V3
+        return RULES_V4 if self.find_outdated(REPAIR_VERSION) else RULES_V5
 
     def get_version(self, peer: PeerId) -> int:
         if peer == self.me:

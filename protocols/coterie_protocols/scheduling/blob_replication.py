@@ -16,6 +16,7 @@ from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.claims.assignment import rank
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.sync.messages import DISK
@@ -34,6 +35,11 @@ def rank_downloaders(blob: Cid, peers: Iterable[PeerId]) -> list[PeerId]:
     return rank(hashlib.sha256(blob.encode()).digest(), peers)
 
 
+def _list_fit_members(candidates: Candidates) -> list[PeerId]:
+    online = (peer for peer in candidates.state.members if peer == candidates.me or candidates.presence.is_alive(peer))
+    return list(filter(Fitness(candidates).is_fit, online))
+
+
 def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId], list[PeerId]]:
     """Return the online workers that could run a job of `run`, and the other ones, both without the submitter."""
     assert run.submission is not None, "only submitted runs have a source tree"
@@ -49,7 +55,7 @@ def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId]
             for labels in jobs
         )
 
-    online = (peer for peer in authority.members if peer == candidates.me or candidates.presence.is_alive(peer))
+    online = _list_fit_members(candidates)
     workers = [peer for peer in online if peer != submitter and authority.has_role(peer, "work")]
     ranking = rank_downloaders(run.submission.op.source or run.submission.op.plan, workers)
     runners = ranking if is_for_workers(run) else list(filter(could_run, ranking))
@@ -63,7 +69,7 @@ def _rank_replica_holders(candidates: Candidates, result: Header, submitter: Pee
     itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
     """
     authority = candidates.state.authority
-    online = {peer for peer in authority.members if peer == candidates.me or candidates.presence.is_alive(peer)}
+    online = set(_list_fit_members(candidates))
     online.discard(result.author)
     first = [submitter] if submitter in online and not is_cache else []
     workers = [peer for peer in online if peer not in first and authority.has_role(peer, "work")]
@@ -122,7 +128,7 @@ class BlobReplication:
 
     def _plan_source_fetch(self, run: Run, op: Submit, submitter: PeerId) -> Iterator[FetchBlobs]:
         """Fetch the source tree if this peer could run a job, and otherwise only if no other member stores it."""
-        if op.source is None:
+        if op.source is None or not Fitness(self.candidates).is_fit(self.candidates.me):
             return
         me, (runners, others) = self.candidates.me, rank_source_fetchers(self.candidates, run)
         ranking = [*runners, *others]
@@ -153,6 +159,8 @@ class BlobReplication:
     def _select_result_blobs(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
         """Select the blobs of a result that this peer replicates."""
         me = self.candidates.me
+        if not Fitness(self.candidates).is_fit(me):
+            return ()
         if old:
             return get_referenced_blobs(op) if submitter == me else ()
         blobs, caches = get_referenced_blobs(op), tuple(cache.blob for cache in op.caches)

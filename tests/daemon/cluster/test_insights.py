@@ -187,7 +187,13 @@ async def test_a_deployment_whose_machine_was_lost_is_listed_as_interrupted(hist
     listed = [(item.run, item.status, item.is_interrupted) for item in live.history]
     assert listed == [(vanished, "cancelled", True), (killed, "failure", True), (good, "success", False)]
     assert live.current.run == good
-    assert ["may be incomplete" in line for line in format_deployments(asdict(view))] == [False, True, True, False]
+    assert live.interrupted.run == vanished
+    _, warning, *lines = format_deployments(asdict(view))
+    assert live.interrupted.machine
+    assert f"was interrupted on {live.interrupted.machine}" in warning
+    assert ["may be incomplete" in line for line in lines] == [True, True, False]
+    [detail] = (await history.overview.list_repository_details([], ["a/b"])).repositories
+    assert detail.interrupted == {"live": live.interrupted.machine}
 
 
 async def test_jobs_that_run_together_are_deployments_too(tmp_path: Path) -> None:

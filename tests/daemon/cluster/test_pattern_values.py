@@ -11,6 +11,7 @@ import trio
 
 from coterie.cli.cluster.secrets import filter_by_repository
 from coterie.cluster.health_checks import HealthChecks
+from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.secrets.repository_owners import confirm_owner, record_owner
 from coterie.cluster.secrets.value_store import ValueStores
@@ -284,3 +285,12 @@ async def test_a_removed_secret_stays_on_the_list_of_its_readers(tmp_path: Path)
         [listed] = admin.shared.store.list_readable_by(key(WORKER).peer_id)
         assert admin.shared.store.list_readable_by(key(SUBMITTER).peer_id) == []
     assert (listed.name, listed.environment, listed.repository_name) == ("KEY", "prod", ALL)
+
+
+async def test_the_list_to_rotate_has_the_current_names_of_repositories(tmp_path: Path) -> None:
+    async with start_admin(tmp_path) as admin:
+        await set_secret(admin, True, APP.name, "value")
+        await record(admin, replace(APP, name=f"{OWNER}/renamed"))
+        service = MembershipService(admin.harness.peer, None, key(ADMIN), tmp_path, None, None)
+        [secret] = service._list_shared_secrets(key(WORKER).peer_id)
+    assert secret.of == (f"shared for {OWNER}/renamed",)

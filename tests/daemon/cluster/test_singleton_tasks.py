@@ -31,19 +31,10 @@ async def test_the_holder_is_notified_when_the_daemon_stops(autojump_clock: Mock
         assert lease.lost
 
 
-async def test_a_draining_machine_releases_its_singleton_tasks(autojump_clock: MockClock) -> None:
+async def test_a_draining_machine_keeps_a_singleton_task_that_no_other_can_take(autojump_clock: MockClock) -> None:
     harness = PeerHarness()
     async with harness.start():
-        singletons = ClusterSingletonTasks(harness.peer, harness.blobs)
-        async with singletons.hold("poll") as lease:
+        async with ClusterSingletonTasks(harness.peer, harness.blobs).hold("poll") as lease:
             await harness.peer.drain(harness.peer.replica.me, on=True, keep=False)
-            await trio.sleep_forever()
-        assert lease.lost == "this machine is draining"
-        with trio.move_on_after(100) as timeout:
-            async with singletons.hold("poll"):
-                pass
-        assert timeout.cancelled_caught
-        await harness.peer.drain(harness.peer.replica.me, on=False, keep=False)
-        async with singletons.hold("poll") as lease:
-            pass
+            await trio.sleep(100)
         assert lease.lost == ""

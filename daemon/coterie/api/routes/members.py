@@ -10,11 +10,13 @@ from coterie.api import bodies
 from coterie.api.responses import build_json_response
 from coterie.api.routing import Routes
 from coterie.cluster.members import views
-from coterie.cluster.members.membership import MembershipService
+from coterie.cluster.members.membership import MembershipService, RoleChange
 from coterie.cluster.members.voters import VotersView
+from coterie.cluster.repair.views import HandOverView
 from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.decisions import VOTERS_MAX
 from coterie_protocols.clock.ops import Role
+from coterie_protocols.errors import NotFound
 
 
 class MemberBody(bodies.NoBody):
@@ -31,9 +33,17 @@ class RemovalBody(MemberBody):
 
 
 class RolesBody(MemberBody):
-    """The complete new set of roles for a member."""
+    """The complete new set of roles for a member or, depending on `change`, those to add or to remove."""
 
     roles: Annotated[tuple[Role, ...], Field(min_length=1, max_length=6)]
+    change: RoleChange = "replace"
+
+
+class HandOverBody(bodies.NoBody):
+    """The member whose files to copy, by default this machine. `follow` asks only for the progress."""
+
+    member: ShortString = ""
+    follow: bool = False
 
 
 class DrainBody(bodies.NoBody):
@@ -66,6 +76,13 @@ def add_member_routes(routes: Routes, membership: MembershipService) -> None:
         """Remove a machine, and list the secrets that it had access to."""
         return await membership.remove(body.member, body.since, body.reason)
 
+    @routes.post("/v1/members/hand-over")
+    async def hand_over(body: HandOverBody) -> HandOverView:
+        """Copy the files that only one machine has. Follow this until it has finished, and then remove the machine."""
+        if membership.departures is None:
+            raise NotFound("this daemon cannot hand over files")
+        return await membership.departures.hand_over(body.member, not body.follow)
+
     @routes.post("/v1/members/replace")
     async def replace(body: RemovalBody) -> views.ReplacementView:
         """Remove a machine, and create an invitation for its replacement."""
@@ -73,8 +90,8 @@ def add_member_routes(routes: Routes, membership: MembershipService) -> None:
 
     @routes.post("/v1/members/roles")
     async def set_roles(body: RolesBody) -> views.RolesView:
-        """Replace the roles of a machine."""
-        return await membership.set_roles(body.member, body.roles)
+        """Replace, add or remove the roles of a machine."""
+        return await membership.set_roles(body.member, body.roles, body.change)
 
     @routes.post("/v1/members/heir")
     async def name_heir(body: MemberBody) -> views.HeirView:

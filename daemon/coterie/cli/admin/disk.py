@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 import click
 
 from coterie.cli.cluster.clock import format_history
+from coterie.cli.cluster.hand_over import format_files
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
 from coterie.cli.render.formatting import format_count, shorten_run_id
@@ -202,6 +203,8 @@ def _print_usage(disk: DiskDocument) -> None:
     ]
     print_table(["category", "size", "files", "limit"], rows)
     _print_workflow_sizes(disk["workflows"])
+    if single := disk.get("single_copies"):
+        print_text(f"only one copy, on this machine: {format_files(single) if single['files'] else 'nothing'}")
     if disk["kept_runs"]:
         print_text(f"pinned runs: {', '.join(map(shorten_run_id, disk['kept_runs']))}")
     if disk["found_bytes"]:

@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING
 
 import click
 
+from coterie.cli.cluster.hand_over import hand_over, print_lost_files
 from coterie.cli.cluster.servers import offer_servers_as_voters
 from coterie.cli.options import Command, daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie.cli.runs.targets import resolve_run_number
-from coterie_protocols.errors import UserError
+from coterie.client.calls.connection import OptionalRoute
+from coterie_protocols.errors import TryLater, UserError
 
 if TYPE_CHECKING:
     from coterie.formats.documents import (
@@ -41,23 +43,27 @@ def _add_removal_options(command: Command) -> Command:
 
 @click.command("remove", epilog="Example:  coterie peer remove laptop --reason 'stolen on Monday'")
 @_add_removal_options
-def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
+@click.option("--hand-over", "hands_over", is_flag=True, help="First copy the files that only NAME has.")
+def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str, hands_over: bool) -> None:
     """Remove the machine NAME immediately and permanently.
 
     Its finished results are kept, its running tasks move to other machines, and its unused invitations are revoked. If
     its key was compromised, use --since to invalidate everything it did from that event or run onward.
 
-    Prints the secrets it had access to. Rotate them, because it may still have copies.
+    Prints the files that are lost, and the secrets it had access to. Rotate those, because it may still have copies.
     """
     client = get_client(socket)
     since = resolve_run_number(client, since)
     confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
+    if hands_over and (problem := hand_over(client, name)):
+        raise TryLater(problem, "it was not removed; repeat the command, or omit --hand-over to give those files up")
     request = {"member": name, "since": since, "reason": reason}
     document: RemovalDocument = client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S)
     if as_json:
         print_json(document)
         return
     print_message(f"removed {document['name']}")
+    print_lost_files(document.get("lost_files"))
     _warn_outdated_members(document)
     _print_exposed_secrets(document)
 
@@ -73,7 +79,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     since = resolve_run_number(client, since)
     confirm(f"Remove {name} and invite a replacement?", yes)
     document: ReplacementDocument = client.post(
-        "/v1/members/replace", {"member": name, "since": since, "reason": reason}
+        "/v1/members/replace", {"member": name, "since": since, "reason": reason}, timeout_s=REMOVAL_TIMEOUT_S
     )
     if as_json:
         print_json(document)
@@ -81,6 +87,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     print(document["token"])
     removal = document["removal"]
     print_message(f"removed {removal['name']}")
+    print_lost_files(removal.get("lost_files"))
     print_message(f"on the new machine, before {document['expires_at']}: coterie join -d TOKEN")
     if roles := document.get("roles_to_set"):
         command = shlex.join(("coterie", "peer", "role", removal["name"], *roles))
@@ -136,24 +143,34 @@ def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
         )
 
 
-@click.command("role", epilog="Example:  coterie peer role laptop submit work")
+@click.command("role", epilog="Example:  coterie peer role desk --add admin")
 @daemon_options
 @text_argument("name")
 @click.argument("roles", nargs=-1, required=True, type=click.Choice((*ROLES, "vouch", "server")))
-def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) -> None:
-    """Set the roles of the machine NAME, replacing its current roles.
+@click.option("--add", "adds", is_flag=True, help="Add these roles, and keep the others.")
+@click.option("--remove", "removes", is_flag=True, help="Remove these roles, and keep the others.")
+def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...], adds: bool, removes: bool) -> None:
+    """Set the roles of the machine NAME. Without --add or --remove, they replace its current roles.
 
     The new roles apply to everything it does from now on. With `vouch`, it can act on behalf of people, as admins can.
 
     A `server` stays on, and the admins trust it with the forge. It also has `submit`, `work` and `vouch`. If `server`
     is the only role given, the machine keeps its current roles, and NAME can be this machine.
     """
+    if adds and removes:
+        raise click.UsageError("pass only one of --add and --remove")
     client = get_client(socket)
-    document: RolesDocument = client.post("/v1/members/roles", {"member": name, "roles": roles})
+    request: dict[str, object] = {"member": name, "roles": roles}
+    if adds or removes:  # an older daemon rejects the key
+        request["change"] = "add" if adds else "remove"
+    document: RolesDocument = client.post("/v1/members/roles", request)
     if as_json:
         print_json(document)
         return
     print_message(f"{document['name']} now has the roles {', '.join(document['roles'])}")
+    if lost_roles := document.get("lost_roles"):
+        command = shlex.join(("coterie", "peer", "role", name, "--add", *lost_roles))
+        print_message(f"it has lost {', '.join(lost_roles)}; to undo that: {command}")
     _warn_former_signer(document.get("was_signer", False))
     _print_credentials(document)
     if "admin" in document["roles"] and not document["invites"]:
@@ -161,7 +178,7 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
     _warn_outdated_members(document)
     if warning := document.get("warning"):
         print_message(f"warning: {warning}; upgrade it")
-    elif "server" in roles:
+    elif "server" in roles and not removes:
         offer_servers_as_voters(client)
 
 
@@ -186,13 +203,16 @@ def heir(socket: Path | None, as_json: bool, name: str) -> None:
 @_reason_option
 @yes_option
 def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
-    """Remove this machine from the coterie.
+    """Copy the files that only this machine has, for at most ten minutes, and remove it from the coterie.
 
     Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
     Prints the secrets and the shared credentials to rotate.
     """
     client = get_client(socket)
     confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
+    with OptionalRoute():
+        if problem := hand_over(client):
+            print_message(f"warning: {problem}")
     document: LeavingDocument = client.post("/v1/members/leave", {"reason": reason}, timeout_s=REMOVAL_TIMEOUT_S)
     if as_json:
         print_json(document)

@@ -169,7 +169,7 @@ def _plan_promotion(
         [
             *(f"export {name}={shlex.quote(value)}" for name, value in variables.items()),
             "coterie join -d KEY",
-            f"coterie peer role {status['peer']} admin submit work",
+            f"coterie peer role {status['peer']} --add admin submit work",
             f"coterie peer heir {status['peer']}",
             *_list_removals(lost_admins),
             "coterie recovery new",

@@ -24,6 +24,7 @@ from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import GIT_TIMEOUT_S, Client
 from coterie.client.calls.connection import Body
 from coterie.formats.documents import PatternDocument, RepositoriesDocument, RepositoryDocument
+from coterie.formats.findings import group_findings
 
 _BRANCHES_BY_MODE: Final = {"discovered": "allowed", "registered": "none"}
 
@@ -327,13 +328,17 @@ def list_(socket: Path | None, as_json: bool, registered: bool) -> None:
         rows.append([pattern["pattern"], "", "", mode, pattern["polled_by"], "", ""])
         rows += [[item["repository"], "", "", "waiting", "", "", ""] for item in pattern["waiting"]]
     print_table(headings, rows)
+    findings = [
+        (item["repository"], warning.removeprefix(f"{item['repository']}: "))
+        for item in document["repositories"]
+        for warning in _list_warnings(item)
+    ]
     for pattern in patterns:
-        for line in (*(f"{pattern['pattern']}: {text}" for text in pattern["problems"]), *list_waiting(pattern)):
+        findings += [(pattern["pattern"], problem) for problem in pattern["problems"]]
+        for line in list_waiting(pattern):
             print_text(line)
-    for item in document["repositories"]:
-        prefix = f"{item['repository']}: "
-        for warning in _list_warnings(item):
-            print_text(prefix + colorize(warning.removeprefix(prefix), "red"))
+    for line in group_findings(findings):
+        print_text(colorize(line, "red"))
 
 
 def _format_row(document: RepositoryDocument) -> list[str]:

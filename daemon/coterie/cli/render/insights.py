@@ -89,6 +89,7 @@ def format_pending_deployments(environments: Sequence[PendingDeploymentDocument]
             yield flatten_line(f"{name}: run {shorten_run_id(newer)} is newer and has already started deploying")
             yield "  this job will be cancelled even if it is approved; only a rerun rolls back"
             continue
+        yield from _warn_about_interruption(name, pending.get("interrupted"))
         if current is None:
             yield f"{name} has no earlier deployment"
             continue
@@ -112,16 +113,24 @@ def format_deployments(document: DeploymentsDocument) -> Iterator[str]:
         current = environment["current"]
         state = f"{_format_commit(current['commit'])}  {current['url']}" if current else "no successful deployment"
         yield flatten_line(f"{environment['environment']}: {state}".rstrip())
+        yield from _warn_about_interruption(environment["environment"], environment.get("interrupted"))
         older = [current] if current and current not in environment["history"] else []
         yield from (f"  {_format_deployment(item)}" for item in (*environment["history"], *older))
     if not document["environments"]:
         yield flatten_line(f"no job of {document['repository']} has deployed to an environment")
 
 
+def _warn_about_interruption(environment: str, deployment: DeploymentDocument | None) -> Iterator[str]:
+    if deployment is not None:
+        event = f"a deployment of {deployment['commit']['sha'][:7]} was interrupted on {deployment.get('machine')}"
+        yield flatten_line(f"warning: {event}, so {environment} may be partly changed")
+
+
 def _format_deployment(deployment: DeploymentDocument) -> str:
     parts = (
         f"{shorten_run_id(deployment['run'])} {deployment['job'] or 'all jobs'}: {deployment['status']}",
         "interrupted and may be incomplete" if deployment.get("is_interrupted") else "",
+        f"on {deployment['machine']}" if deployment.get("is_interrupted") and "machine" in deployment else "",
         format_age(deployment["ended_at"]),
         f"{deployment['commit']['sha'][:7]} {deployment['ref']}".strip(),
         "with uncommitted changes" if deployment["is_trial"] else "",

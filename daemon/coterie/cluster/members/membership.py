@@ -2,9 +2,9 @@
 
 import secrets
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import trio
 
@@ -26,9 +26,11 @@ from coterie.cluster.members.views import (
 )
 from coterie.cluster.members.voters import VotersView, build_voters_view, change_voters
 from coterie.cluster.oidc_signers import list_signers
+from coterie.cluster.repair.departures import Departures
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.single_machines import describe_older_servers
+from coterie.formats.humanize import format_names
 from coterie.formats.short_names import parse_run_name
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
@@ -50,6 +52,7 @@ from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
 """Creates an invitation from roles, labels, number of uses, validity in seconds, and the invitee's name."""
+RoleChange = Literal["replace", "add", "remove"]
 REPLACEMENT_VALID_S: Final = 7 * 86_400.0
 DRAIN_ACK_TIMEOUT_S: Final = 10.0
 """How long to wait for a member to acknowledge a drain request."""
@@ -66,6 +69,7 @@ class MembershipService:
     invite: Invite
     older_releases: OldReleaseTracker
     describe_credential: Callable[[SharedRecord], CredentialView | None] = lambda _: None
+    departures: Departures | None = None
 
     @property
     def _replica(self) -> ReplicaQueries:
@@ -82,7 +86,8 @@ class MembershipService:
         await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
         exposed, unnamed = await self._list_exposed_secrets(member)
         unaware = self._list_outdated_names()
-        return RemovalView(member, member_name, exposed, unnamed, unaware, was_signer, credentials=credentials)
+        lost_files = await self.departures.find_lost() if self.departures else None
+        return RemovalView(member, member_name, exposed, unnamed, unaware, was_signer, credentials, lost_files)
 
     async def _list_exposed_secrets(self, member: PeerId) -> tuple[tuple[ReadableSecretView, ...], int]:
         """Return the secrets that a member could decrypt, and the number of runs whose secrets cannot be named."""
@@ -105,14 +110,16 @@ class MembershipService:
         return tuple(dict.fromkeys(filter(None, map(self.describe_credential, records))))
 
     def _list_shared_secrets(self, member: PeerId) -> list[ReadableSecretView]:
-        records = SharedStore(self._replica, self.key).list_readable_by(member)
+        store = SharedStore(self._replica, self.key)
+        get_name = store.namesakes.get_repository_name  # another repository may have the recorded name by now
+        records = [replace(record, repository_name=get_name(record)) for record in store.list_readable_by(member)]
         return [
             ReadableSecretView(
                 record.name,
                 record.environment,
                 (f"shared for {record.repository_name}" if record.repository_name else "shared",),
                 is_shared=True,
-                is_removed=not record.content,
+                is_removed=not record.content or store.namesakes.is_orphaned(record),
             )
             for record in sorted(records, key=lambda record: (record.name, record.environment, record.repository_name))
         ]
@@ -129,16 +136,17 @@ class MembershipService:
         roles_to_set = tuple(sorted(record.roles)) if record.roles & KEYED_ROLES and not is_server else ()
         return ReplacementView(invitation.token, invitation.expires_at, removal, roles_to_set)
 
-    async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:
-        """Replace the roles of a member. May raise UserError."""
+    async def set_roles(self, name: str, roles: Collection[Role], change: RoleChange = "replace") -> RolesView:
+        """Change the roles of a member. May raise UserError."""
         member = find_member(self._replica, name)
+        previous_roles = self._replica.members[member].roles
         was_signer = member in list_signers(self._replica)
         previous = self._list_credentials(member)
         exposed = self._list_credentials(member, includes_former=True)
-        was_server = self._replica.members.may(member, "server")
-        await self.peer.set_roles(member, frozenset(roles))
-        credentials = exposed if was_server and not self._replica.members.may(member, "server") else previous
+        await self.peer.set_roles(member, _apply_change(previous_roles, change, frozenset(roles)))
         current_roles = self._replica.members[member].roles
+        lost_roles = previous_roles - current_roles - {"observe"}
+        credentials = exposed if "server" in lost_roles else previous
         can_invite = "admin" in current_roles and (
             self._replica.coterie.is_valid_issuer(member) or self._replica.coterie.get_issuer_key() is not None
         )
@@ -153,6 +161,7 @@ class MembershipService:
             was_signer and "admin" not in current_roles,
             credentials=tuple(item for item in credentials if item not in self._list_credentials(member)),
             warning=describe_older_servers([name]) if is_too_old else "",
+            lost_roles=tuple(sorted(lost_roles)),
         )
 
     async def name_successor(self, name: str) -> HeirView:
@@ -264,3 +273,14 @@ class MembershipService:
     def _list_outdated_names(self) -> tuple[str, ...]:
         """Return the names of the members whose release ignores removals and role changes."""
         return tuple(sorted(self._replica.members.get_name(peer) for peer in self.older_releases.get_members()))
+
+
+def _apply_change(current: frozenset[Role], change: RoleChange, roles: frozenset[Role]) -> frozenset[Role]:
+    if change == "replace":
+        return roles
+    if change == "add":
+        return current | roles
+    remaining = current - roles
+    if "server" in remaining and (implied := roles & SERVER_ROLES):
+        raise UserError(f"the role server includes {format_names(sorted(implied))}", "remove server too")
+    return remaining or frozenset({"observe"})

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from coterie.cluster.repair.views import LostFilesView
+
 
 @dataclass(frozen=True, slots=True)
 class GpuView:
@@ -144,6 +146,7 @@ class RemovalView:
     """Whether it had keys for OpenID Connect tokens, which verifiers accept until they are updated."""
     credentials: tuple[CredentialView, ...] = ()
     """The shared forge credentials and settings that it could read, which should be rotated too."""
+    lost_files: LostFilesView | None = None
     schema: Literal["coterie.removal/1"] = "coterie.removal/1"
 
 
@@ -177,6 +180,7 @@ class RolesView:
     """The shared credentials that it no longer gets. It still knows them, so they should be rotated."""
     warning: str = ""
     """Set if the member cannot perform one of its roles."""
+    lost_roles: tuple[str, ...] = ()
     schema: Literal["coterie.roles/1"] = "coterie.roles/1"
 
 

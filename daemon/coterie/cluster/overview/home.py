@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 import trio
 
-from coterie.cluster.overview.insights.deployments import find_current_deployments, select_deploying
+from coterie.cluster.overview.insights.deployments import CurrentDeployments, find_current_deployments, select_deploying
 from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.repositories import Selection
 from coterie.cluster.overview.run_index import IndexEntry
@@ -82,6 +82,8 @@ class RepositoryDetail:
     workflow: str
     typical_s: float | None
     deployed: Mapping[str, CommitView]
+    interrupted: Mapping[str, str]
+    """By environment, the machine on which a later deployment was interrupted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +118,7 @@ class HomeQueries:
     def __init__(self, sources: Sources) -> None:
         self._sources = sources
         self._replica = sources.service.peer.node
-        self._deployed = BoundedCache[str, tuple[list[IndexEntry], Mapping[str, CommitView]]](CACHED_MAX)
+        self._deployed = BoundedCache[str, tuple[list[IndexEntry], CurrentDeployments]](CACHED_MAX)
 
     async def summarize(self, selections: Sequence[Selection], login: str, writable: Container[str]) -> HomeView:
         """Without a `login`, the viewer owns the machine. Their forge account is unknown, so all failures count."""
@@ -170,22 +172,24 @@ class HomeQueries:
             workflow, durations = item.measure_durations()
             typical_s = median(duration.seconds for duration in durations) if durations else None
             name_in_runs = item.entries[0].repository if item.entries else item.name
-            details.append(RepositoryDetail(item.name, name_in_runs, workflow, typical_s, deployed))
+            details.append(
+                RepositoryDetail(item.name, name_in_runs, workflow, typical_s, deployed.commits, deployed.interrupted)
+            )
 
         async with trio.open_nursery() as nursery:  # each may wait for records from other machines
             for item in selections:
                 nursery.start_soon(describe, item)
         return RepositoryDetailsView(tuple(sorted(details, key=lambda detail: detail.repository)))
 
-    async def _find_deployed(self, item: Selection) -> Mapping[str, CommitView]:
+    async def _find_deployed(self, item: Selection) -> CurrentDeployments:
         """The index replaces the entry of a run that changes, so a result holds for whoever sees the same entries."""
         newest = islice((entry for entry in item.entries if not entry.pull_request), DEPLOYMENTS_INSPECTED_MAX)
         entries = await select_deploying(self._sources, newest)
         cached = self._deployed.get(item.name)
         if cached is not None and list(map(id, cached[0])) == list(map(id, entries)):
             return cached[1]
-        deployed, is_complete = await find_current_deployments(self._sources, entries)
-        if is_complete:
+        deployed = await find_current_deployments(self._sources, entries)
+        if deployed.is_complete:
             self._deployed.put(item.name, (entries, deployed))
         return deployed
 

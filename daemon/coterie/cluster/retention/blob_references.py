@@ -10,7 +10,7 @@ import trio
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 
-BlobKind = Literal["logs", "artifacts", "source trees", "caches", "plans and records"]
+BlobKind = Literal["logs", "artifacts", "source trees", "caches", "plans and records", "image layers"]
 EVENTS_PER_CHECKPOINT: Final = 500
 """The number of events to decode (in a few milliseconds) before yielding to other tasks."""
 
@@ -22,6 +22,7 @@ class BlobReference(NamedTuple):
     kind: BlobKind
     run: RunId | None
     workflow: str = ""
+    time_ms: int = 0
 
 
 async def find_blob_references(events: Iterable[bytes]) -> dict[Cid, BlobReference]:
@@ -31,10 +32,11 @@ async def find_blob_references(events: Iterable[bytes]) -> dict[Cid, BlobReferen
     """
     references: dict[Cid, BlobReference] = {}
     for number, event in enumerate(events):
-        for op in cast("dict[str, Any]", libipld.decode_dag_cbor(event))["ops"]:
+        body = cast("dict[str, Any]", libipld.decode_dag_cbor(event))
+        for op in body["ops"]:
             with suppress(KeyError, TypeError, AttributeError):  # Skip malformed ops and ops from newer releases.
                 for reference in _iter_references(op):
-                    references.setdefault(reference.blob, reference)
+                    references.setdefault(reference.blob, reference._replace(time_ms=body["time"]))
         if number % EVENTS_PER_CHECKPOINT == EVENTS_PER_CHECKPOINT - 1:
             await trio.lowlevel.checkpoint()
     return references

@@ -2,7 +2,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +12,7 @@ import trio
 
 from coterie.actions.runner.spares import SPARES_DIR
 from coterie.actions.sandbox.processes.limits import measure_tree
+from coterie.cluster.repair.views import SingleCopiesView
 from coterie.cluster.retention.blob_references import BlobReference, find_blob_references
 from coterie.cluster.retention.collector import BlobCollector
 from coterie.cluster.retention.eviction import RetentionLimits
@@ -57,6 +58,7 @@ class DiskService:
     data_dir: Path
     inventory: Inventory
     collector: BlobCollector
+    measure_single_copies: Callable[[], Awaitable[SingleCopiesView]] | None = None
 
     async def measure_usage(self) -> DiskView:
         """Measure the disk usage by kind of data and by workflow."""
@@ -73,6 +75,7 @@ class DiskService:
             workflows=tuple(self._summarize_workflows(listing.stored, references)),
             kept_runs=tuple(run.id for run in list_pinned_runs(inventory.replica)),
             found_bytes=inventory.legacy_bytes,
+            single_copies=await self.measure_single_copies() if self.measure_single_copies else None,
         )
 
     def _summarize_blobs(
@@ -87,7 +90,7 @@ class DiskService:
             sizes[kind] += blob.bytes
             counts[kind] += 1
         limit_texts = {USER_BLOBS: "", CACHES: f"{limit_text}, {_format_size_limit(self.collector.cache_bytes_max)}"}
-        limit_texts[IMAGE_LAYERS] = _IMAGE_LIMIT
+        limit_texts[IMAGE_LAYERS] = "until no label, unfinished run or pinned run has them"
         for kind, size in sizes.most_common():
             yield PartView(kind, size, limit_texts.get(kind, limit_text), counts[kind])
 

@@ -43,3 +43,8 @@ def iter_run_blobs(run: Run, replica: ReplicaQueries) -> Iterator[Cid]:
         yield from get_referenced_blobs(run.submission.op)
     for done in replica.runs.get_results(run):
         yield from get_referenced_blobs(done.op)
+    for task in run.specs:
+        for claim in run.get_claims(task):
+            attempt, _ = replica.runs.get_claim_outcome(run, claim)
+            if attempt is not None and attempt.op.log is not None:
+                yield attempt.op.log

@@ -71,6 +71,8 @@ class BlobListing(NamedTuple):
     stored: list[StoredBlob]
     evictable: list[StoredBlob]
     idle: list[StoredBlob]
+    required: set[Cid]
+    """The blobs that unfinished and pinned runs, registered workflows and images need, whether stored or not."""
 
 
 @dataclass(slots=True)
@@ -106,7 +108,7 @@ class Inventory:
 
     async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
-        needed = await find_required_blobs(self.replica)
+        required = await find_required_blobs(self.replica)
         stored = await trio.to_thread.run_sync(self.blobs.list_blobs)
         if self.images is not None:
             await self.images.scan()
@@ -114,11 +116,11 @@ class Inventory:
             self._record_legacy_blobs(stored)
         if self.is_configured:
             self.release_legacy_data()
-        needed |= self.blobs.get_pinned()
         if self.job_images is not None:
             layers = self.job_image_blobs = frozenset(self.job_images.read_index().blobs)
-            needed |= layers
+            required |= layers
             self._job_image_bytes = self.job_images.measure() + sum(blob.bytes for blob in stored if blob.cid in layers)
+        needed = required | self.blobs.get_pinned()
         sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
         evictable = [blob for blob in idle if blob.cid not in sources]
         self.stored_bytes = sum(blob.bytes for blob in stored)
@@ -126,7 +128,7 @@ class Inventory:
         legacy_cutoff_ms = self.get_legacy_cutoff_ms()
         runs_bytes = self.clock_bytes() if self.store.get_metadata(LEGACY_RUNS_KEY) == RETAIN else 0
         self.legacy_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
-        return BlobListing(stored, evictable, idle)
+        return BlobListing(stored, evictable, idle, required)
 
     def compute_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
         """Return the retention limits, counting the space used by evictable blobs, images and spares as available."""

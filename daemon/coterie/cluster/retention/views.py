@@ -5,6 +5,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from coterie.cluster.repair.views import SingleCopiesView
+
 
 @dataclass(frozen=True, slots=True)
 class PartView:
@@ -40,6 +42,8 @@ class DiskView:
     workflows: tuple[WorkflowSizeView, ...]
     kept_runs: tuple[str, ...]
     found_bytes: int
+    single_copies: SingleCopiesView | None = None
+    """Null while the daemon is stopped."""
     schema: Literal["coterie.disk/1"] = "coterie.disk/1"
 
 

@@ -15,13 +15,14 @@ from coterie.node.store.blobs.file_blobs import matches_cid
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.node.transfer.disk_quotas import QuotaExceeded
 from coterie.node.transfer.fetch_server import closing, read_blob
+from coterie.system.disk import DiskFailed
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, format_truncated_list, suggest_names
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.scheduling.tasks.task import ClaimRecord, DoneRecord
+from coterie_protocols.scheduling.tasks.task import ClaimRecord
 from coterie_protocols.sync.requests import LogRequest, encode_request
 
 
@@ -43,7 +44,7 @@ class RunLogs:
         run, claim = self._locate(run, job, attempt)
         task, number = claim.op.task, claim.op.attempt
         done = self.replica.runs.get_result(run, task)
-        log = _get_log_blob(claim, done)
+        log = self._get_log_blob(run, claim)
         if (
             done is not None
             and log is None
@@ -65,7 +66,7 @@ class RunLogs:
     def is_local(self, run: Run, job: str) -> bool:
         """Return whether the log of the effective attempt is stored on this machine. May raise NotFound."""
         run, claim = self._locate(run, job, None)
-        log = _get_log_blob(claim, self.replica.runs.get_result(run, claim.op.task))
+        log = self._get_log_blob(run, claim)
         return (log is not None and self.blobs.has(log)) or self._is_in_file(run, claim, log)
 
     def _locate(self, run: Run, job: str, attempt: int | None) -> tuple[Run, ClaimRecord]:
@@ -88,11 +89,11 @@ class RunLogs:
         return log is None or path is None or await trio.to_thread.run_sync(matches_cid, log, lambda: path.open("rb"))
 
     async def _fetch_log(self, log: Cid, task: str, worker: PeerId, run: Run) -> bool:
-        """Store a log locally. Return False if it does not fit into the worker's quota."""
+        """Store a log locally. Return False if it does not fit into the worker's quota, or on the disk."""
         submitter = () if run.submission is None else (run.submission.header.author,)
         try:
             await self.blob_fetcher.require((log,), (worker, *submitter), member=worker)
-        except QuotaExceeded:
+        except (QuotaExceeded, DiskFailed):
             return False
         except TryLater:
             missing_blobs = MissingBlobErrors(self.replica, self.blobs, self.network)
@@ -108,6 +109,9 @@ class RunLogs:
                 async for chunk in chunks:
                     yield chunk
         except Unreachable as error:
+            if holder in self.replica.members.former:
+                name = self.replica.members.get_name(holder)
+                raise NotFound(f"{name} had this attempt's log, but was removed from the coterie") from None
             message = f"cannot fetch the log from the machine that has it: {error}"
             raise TryLater(message, "try again in a moment; see: coterie peer list") from None
 
@@ -140,7 +144,9 @@ class RunLogs:
             raise NotFound(f"{subject} has no log because it has not started", f"see: coterie workflow status {run.id}")
         return min(attempt_claims, key=lambda claim: claim.order)
 
-
-def _get_log_blob(claim: ClaimRecord, done: DoneRecord | None) -> Cid | None:
-    """Return the log blob of an attempt, or None unless that attempt produced the task's result."""
-    return done.op.log if done is not None and done.op.claim == claim.cid else None
+    def _get_log_blob(self, run: Run, claim: ClaimRecord) -> Cid | None:
+        """Return the log blob of an attempt, or None unless that attempt has recorded a result."""
+        done = self.replica.runs.get_result(run, claim.op.task)
+        if done is None or done.op.claim != claim.cid:
+            done, _ = self.replica.runs.get_claim_outcome(run, claim)
+        return done.op.log if done else None

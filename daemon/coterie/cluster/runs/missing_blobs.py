@@ -40,10 +40,13 @@ class MissingBlobErrors:
             if removal is None
             else f"{description} was deleted from this machine {format_removal(removal)}"
         )
-        offline = [peer for peer in dict.fromkeys(holders) if peer not in (*self.network.connected(), self.replica.me)]
+        absent = [peer for peer in dict.fromkeys(holders) if peer not in (*self.network.connected(), self.replica.me)]
+        offline = [peer for peer in absent if peer not in self.replica.members.former]
         if offline:
             names = " and ".join(self.replica.members.get_name(peer) or peer for peer in offline)
             return TryLater(f"{message}; {names} (offline) may still have it", "see: coterie peer list")
+        if absent:
+            message += f"; it was on {' and '.join(map(self.replica.members.get_name, absent))} (removed)"
         recreate = f"to create it again: {format_run_command('rerun', run)}"
         if removal is None:
             return TryLater(message, f"the machines that have it may be busy, or it may be lost; {recreate}")

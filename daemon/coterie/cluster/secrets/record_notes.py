@@ -43,6 +43,9 @@ class RecordNotes:
         }
         return {record.id: record for record in self._decoded.values() if record is not None}
 
+    def has(self, id_: str) -> bool:
+        return id_ in self._replica.coterie.get_notes(self._index_topic)
+
     def list_unreadable(self) -> set[str]:
         """Return the IDs of the records that exist, but are invalid."""
         self.read_all()

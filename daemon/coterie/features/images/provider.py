@@ -11,6 +11,7 @@ from coterie.actions.runner.job_images.layout import find_image_obstacle
 from coterie.actions.runner.job_images.probe import probe_image
 from coterie.actions.runner.job_images.store import ImageIndex, name_image_dir
 from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.cluster.retention.gc_roots import list_pinned_runs
 from coterie.features.images.manifest import MANIFEST_BYTES_MAX, Manifest
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
@@ -25,10 +26,13 @@ from coterie_protocols.scheduling.images import (
     list_required_images,
     read_image_record,
 )
+from coterie_protocols.scheduling.runs.run import Run
 
 FETCH_RETRY_S: Final = 10.0
 """The wait after no reachable machine had a layer, or an unused image was still in use."""
 FAILURE_RETRY_S: Final = 600.0
+CHECK_INTERVAL_S: Final = 30.0
+"""How often an idle machine checks that the images that it offers still exist."""
 
 log = structlog.get_logger(__name__)
 
@@ -48,6 +52,8 @@ class ImageProvider:
         self._manifests: dict[Cid, Manifest] = {}
         self._runs: dict[RunId, set[str]] = {}
         """The images of the unfinished runs that need any. Their labels may have other images by now."""
+        self._pinned: dict[RunId, set[str]] = {}
+        """The images of the pinned runs. Their blobs are retained, but they are unpacked only for a rerun."""
 
     async def run(self) -> None:
         """Follow the clock until cancelled."""
@@ -59,13 +65,22 @@ class ImageProvider:
                 if record.images:
                     is_first = settled is None or not settled[0].images
                     self._track_runs((run.id for run in self._node.runs.all) if is_first else changed)
-                state = record, set[str]().union(*self._runs.values()), self._node.local.may("work")
-                if state != settled or min(self._retry_at.values(), default=float("inf")) <= trio.current_time():
+                state = record, set[str]().union(*self._runs.values()), self._node.local.may("work"), self._pinned
+                is_due = min(self._retry_at.values(), default=float("inf")) <= trio.current_time()
+                if self._withdraw_lost() or state != settled or is_due:
                     async with self._lock:
                         await self._reconcile(record, state[1])
                     settled = state
-                with trio.move_on_at(min(self._retry_at.values(), default=float("inf"))):
+                check_at = trio.current_time() + CHECK_INTERVAL_S if self._ready else float("inf")
+                with trio.move_on_at(min((check_at, *self._retry_at.values()))):
                     await changes.wait()
+
+    def _withdraw_lost(self) -> bool:
+        """Forget the ready images whose files are gone, and return whether there were any."""
+        lost = [id_ for id_, name in self._ready.items() if not self._store.has(name)]
+        for id_ in lost:
+            log.warning("an image has disappeared from the disk; unpacking it again", directory=self._ready.pop(id_))
+        return bool(lost)
 
     async def try_image(self, architecture: str, variant: Variant) -> str:
         """Raise UserError if jobs cannot start in an image. Return why this machine cannot tell, or an empty string."""
@@ -87,12 +102,15 @@ class ImageProvider:
 
     def _track_runs(self, ids: Iterable[RunId]) -> None:
         runs = self._node.runs
+        unchanged = dict(self._pinned)
         for id_ in ids:
             run = runs.get(id_)
-            specs = () if run is None or runs.has_ended(run) else run.specs.values()
-            self._runs[id_] = {image for spec in specs for image in list_required_images(spec.labels)}
+            unchanged.pop(id_, None)
+            self._runs[id_] = set() if run is None or runs.has_ended(run) else _list_images(run)
             if not self._runs[id_]:
                 del self._runs[id_]
+        pinned = list_pinned_runs(self._node)
+        self._pinned = {run.id: unchanged[run.id] if run.id in unchanged else _list_images(run) for run in pinned}
 
     async def _reconcile(self, record: ImageRecord, of_runs: set[str]) -> None:
         ids = dict.fromkeys((*record.labels.values(), *sorted(of_runs.intersection(record.images))))
@@ -118,13 +136,27 @@ class ImageProvider:
                 elif self._node.local.may("work") or self._blobs.has(variant.manifest):
                     await self._provide(id_, variant, names[id_], subordinate)
                     self._publish(record, ids)
+            await self._fetch_manifests(self._list_manifests(record, ids))
+            self._publish(record, ids)
         except UserError as error:
             log.warning("cannot update the images of jobs", reason=error.message, remedy=error.hint)
             self._retry_at = dict.fromkeys(("", *self._retry_at), trio.current_time() + FAILURE_RETRY_S)
 
+    def _list_manifests(self, record: ImageRecord, ids: Iterable[str]) -> set[Cid]:
+        retained = set(ids).union(*self._pinned.values()).intersection(record.images)
+        return {variant.manifest for id_ in retained for variant in record.images[id_].values()}
+
+    async def _fetch_manifests(self, manifests: Iterable[Cid]) -> None:
+        """Any machine may be given a copy of a layer, and only the manifest tells it to retain that."""
+        for manifest in manifests:
+            try:
+                await self._fetcher.require([manifest], ())
+            except TryLater:
+                self._retry_at.setdefault("", trio.current_time() + CHECK_INTERVAL_S)
+
     def _publish(self, record: ImageRecord, ids: Iterable[str]) -> None:
         """Offer the ready images, and retain the blobs of all architectures for other machines."""
-        manifests = {variant.manifest for id_ in ids for variant in record.images[id_].values()}
+        manifests = self._list_manifests(record, ids)
         self._manifests = {cid: manifest for cid in manifests if (manifest := self._read_manifest(cid))}
         layers = (Cid(layer) for manifest in self._manifests.values() for layer in manifest.layers)
         self._store.publish(ImageIndex(record.labels, dict(self._ready), sorted({*manifests, *layers})))
@@ -168,3 +200,7 @@ class ImageProvider:
         self.problems.pop(id_, None)
         files = [await self._blobs.materialize(layer) for layer in layers]
         await self._store.unpack(name, variant.digest, manifest.env, files, subordinate)
+
+
+def _list_images(run: Run) -> set[str]:
+    return {image for spec in run.specs.values() for image in list_required_images(spec.labels)}

@@ -63,4 +63,4 @@ def check_sign_in(replica: ReplicaQueries, config: WebServerConfig) -> Iterator[
         yield CheckView("sign-in", "fail", message, "run `coterie config unset run_links.url` to use the shared URL")
     elif not replica.members.may_vouch(replica.me):
         message = "nobody can sign in here, because this machine may not vouch for people"
-        yield CheckView("sign-in", "fail", message, "on an admin, add `vouch` to its roles with `coterie peer role`")
+        yield CheckView("sign-in", "fail", message, "on an admin, run `coterie peer role NAME --add vouch`")

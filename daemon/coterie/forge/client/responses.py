@@ -20,7 +20,9 @@ _CODES: Final = {4: "not-allowed", 5: "not-found", 75: "try-later"}
 _NO_TOKEN_HINT: Final = (
     "sign in with `gh auth login` or set GH_TOKEN; see docs/guides/repositories.md for the variables for other hosts"
 )
-_RENEW_HINT: Final = "renew it, or replace it with `coterie repository add --with-token`"
+STORED_TOKEN: Final = "`coterie repository add --with-token`"
+SHARED_TOKEN: Final = "`coterie repository add --shared --with-token`"
+"""The sources of the tokens that a command has stored."""
 _LINK: Final = re.compile(r'<([^<>]+)>((?:\s*;\s*[^;,"=]+(?:="[^"]*"|=[^;,"]*)?)*)')
 
 
@@ -192,12 +194,11 @@ def _build_hint(response: ApiResponse, token_source: str) -> str:
         return f"the organization requires single sign-on: authorize the token at {sso_match[1]}"
     if response.status == 401 and token_source == APP_SOURCE:
         return f"check that {APP_SOURCE} is still installed, and is not suspended"
+    if response.status == 401 and token_source:
+        command = SHARED_TOKEN if token_source == SHARED_TOKEN else STORED_TOKEN
+        return f"the token from {token_source} is wrong or no longer valid: renew it, or replace it with {command}"
     if response.status == 401:
-        return (
-            f"the token from {token_source} is wrong or no longer valid: {_RENEW_HINT}"
-            if token_source
-            else _NO_TOKEN_HINT
-        )
+        return _NO_TOKEN_HINT
     required = response.headers.get("x-accepted-github-permissions") or response.headers.get("x-accepted-oauth-scopes")
     if response.status == 403 and token_source:
         lack = f"lacks a permission{f': {required}' if required else ''}"

@@ -37,6 +37,7 @@ from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.recorder import ChangeRecorder, PollMemory
 from coterie.forge.repositories.subscription import Subscription
+from coterie.system.disk import DiskFailed
 from coterie.system.error_boundaries import contain_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
@@ -189,7 +190,8 @@ class RepositorySync:
         with progress.isolate():
             await self._sync(state, recorder, progress, is_leader, pushers)
         await self._publish_reasons(state, progress.reasons, recorder.snapshot, began_ms)
-        state.fetch_error = state.fetch_error or next(filter(is_temporary, progress.errors), None)
+        local_errors = (error for error in progress.errors if is_temporary(error) or isinstance(error, DiskFailed))
+        state.fetch_error = state.fetch_error or next(local_errors, None)
         problem = format_with_hint(progress.errors[0]) if progress.errors else ""
         if problem and problem != state.problem:
             log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)

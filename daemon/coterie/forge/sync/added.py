@@ -17,6 +17,7 @@ import trio
 from coterie.cluster.workflow_modes import read_modes
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.clients import ForgeClients
+from coterie.forge.client.responses import SHARED_TOKEN, STORED_TOKEN
 from coterie.forge.credentials.app_key import APP_HOST_HINT
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host, Owner, apply_kind, parse_host
@@ -28,7 +29,7 @@ from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.shared_actions import SharingRepositories
 from coterie.forge.sync.added_list import AddedEntry, AddedList
-from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
+from coterie.forge.sync.locations import describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
 from coterie.forge.sync.shared_repositories import SharedEntry, SharedRepositories
 from coterie.formats.hosts import is_loopback_host
@@ -38,7 +39,6 @@ from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.scheduling.repositories import Repository
 
-SHARED_TOKEN: Final = "`coterie repository add --shared --with-token`"
 STATUS_S_MAX: Final = 30.0
 """How long a forge's answer about a repository's name is relied on."""
 NO_TOKEN_NOTICE: Final = (

@@ -83,17 +83,18 @@ def elect_leader(node: Node, repository: Repository, excluded: Container[str] = 
     pollers = read_pollers(node, repository)
     online = [member for member in pollers if member not in excluded and node.members.is_online(member)]
     candidates = [member for member in online if pollers[member] == READY] or online
+    ranking = rank(hashlib.sha256(repository.hosted_owner.encode()).digest(), candidates)
     if repository.comment_commands.isdecimal():  # only a member that may vouch can execute them
-        candidates = list(filter(node.members.may_vouch, candidates)) or candidates
-    owner = repository.name.rpartition("/")[0]
-    return rank(hashlib.sha256(owner.encode()).digest(), candidates)[0] if candidates else None
+        ranking.sort(key=node.members.may_vouch, reverse=True)
+    return node.capacity.fitness.elect(ranking) if ranking else None
 
 
 def describe_presence(node: Node) -> object:
     """Return the inputs of elections that can change without an event."""
     resumed_at = node.local.get_resume_time(now := node.now())
     pause = resumed_at, resumed_at > now.monotonic - SYNC_GRACE_PERIOD_S
-    return node.members.online, node.members.find_older_than(TRANSITIONS_VERSION), node.finality.missing_voters, pause
+    online = {member: node.capacity.fitness.is_fit(member) for member in node.members.online}
+    return online, node.members.find_older_than(TRANSITIONS_VERSION), node.finality.missing_voters, pause
 
 
 @dataclass(slots=True)

@@ -11,11 +11,14 @@ from coterie.cluster.triggers.polling_views import ChangeView, ReasonView, Repos
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.workflow_modes import OTHERS, get_file_name, get_mode, list_interrupted, read_modes
+from coterie.forge.client.responses import SHARED_TOKEN, STORED_TOKEN
 from coterie.forge.credentials.tokens import format_token_advice, needs_new_token
 from coterie.forge.events.reasons import read_records
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.sync.added_poller import READY, read_pollers
+from coterie.forge.sync.shared_repositories import format_share_command, is_shared
+from coterie.formats.findings import format_on_machine, is_rejected_token
 from coterie.formats.humanize import format_names
 from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
@@ -136,11 +139,19 @@ def _check_callers(node: Node, shared: Repository) -> Iterator[str]:
 
 
 def add_token_advice(problem: str, repository: Repository) -> str:
-    """Return a problem, with a link to GitHub's token form if a new token would solve it."""
+    """Return a problem, with the command for a shared token and a link to GitHub's form if it needs a new token."""
+    if is_rejected_token(problem) and SHARED_TOKEN in problem:
+        response = problem.partition(SHARED_TOKEN)[0].rpartition(" (")[0]
+        problem = f"{response}; the shared token is no longer valid; {_advise_shared_token(repository)}"
     dialect = DIALECTS.get(repository.host_type)
     if dialect is None or not dialect.has_fine_grained_tokens or not needs_new_token(problem):
         return problem
     return f"{problem}; {format_token_advice(repository.server_url, repository.full_name)}"
+
+
+def _advise_shared_token(repository: Repository) -> str:
+    command = format_share_command(f"{repository.server_url}/{repository.full_name}")
+    return f"to replace it wherever it is used, run on an admin's machine: `{command} --with-token < FILE`"
 
 
 def _check_apps(node: Node, repository: Repository, notes: Mapping[str, str]) -> Iterator[str]:
@@ -168,12 +179,16 @@ def list_expiries(replica: ReplicaQueries, repository: Repository) -> dict[PeerI
     """Return a warning for each member whose token for a repository expires soon."""
     notes = replica.coterie.get_notes(build_topic(repository.id, WARNINGS))
     dates = {PeerId(key.removeprefix(EXPIRY_PREFIX)): note.text for key, note in notes.items()}
-    return {
-        member: f"the token of {replica.members.get_name(member)} expires on {date}; replace it there with "
-        f"`coterie repository add --with-token`; {format_token_advice(repository.server_url, repository.full_name)}"
-        for member, date in dates.items()
-        if member in replica.members
-    }
+    advice = format_token_advice(repository.server_url, repository.full_name)
+    warnings: dict[PeerId, str] = {}
+    for member in sorted(dates.keys() & replica.members.keys()):
+        if is_shared(replica, repository.id) and replica.members.may(member, "server"):
+            problem = f"the servers' token expires on {dates[member]}; {_advise_shared_token(repository)}"
+        else:
+            name = replica.members.get_name(member)
+            problem = f"the token of {name} expires on {dates[member]}; replace it there with {STORED_TOKEN}"
+        warnings[member] = f"{problem}; {advice}"
+    return warnings
 
 
 def list_duplicate_problems(repository: Repository, files: Iterable[RegisteredFile]) -> Iterator[str]:
@@ -194,11 +209,11 @@ def list_access_problems(node: Node, repository: Repository, poller: PeerId | No
         yield "no machine with access to it is online"
     for member, text in read_pollers(node, repository).items():
         if text != READY:
-            yield f"on {node.members.get_name(member)}: {text}"
+            yield format_on_machine(node.members.get_name(member), text)
     yield from list_report_problems(node, repository)
 
 
 def list_report_problems(node: Node, repository: Repository) -> Iterator[str]:
     for reporter, text in read_notes(node, build_topic(repository.id, REPORT_PROBLEMS)).items():
         if node.members.is_online(PeerId(reporter)):
-            yield f"on {node.members.get_name(PeerId(reporter))}: cannot report statuses: {text}"
+            yield format_on_machine(node.members.get_name(PeerId(reporter)), f"cannot report statuses: {text}")

@@ -12,7 +12,7 @@ import trio
 
 from coterie.actions.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie.forge.client.clients import ForgeClients
-from coterie.forge.client.responses import APP_SOURCE, ApiError, ForgeUnreachable
+from coterie.forge.client.responses import APP_SOURCE, STORED_TOKEN, ApiError, ForgeUnreachable
 from coterie.forge.credentials.tokens import (
     Token,
     format_token_advice,
@@ -29,7 +29,6 @@ from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_bra
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, derive_repository_id
 
-STORED_TOKEN: Final = "`coterie repository add --with-token`"
 _SCHEMES: Final = ("https", "http", "ssh", "git")
 _SCP_LIKE: Final = re.compile(r"(?:\w[\w.-]*@)?\w[\w.-]*:(?!:|\d+/).+")
 _WEB_PAGE: Final = re.compile(r"/(?:src/(?:branch|tag|commit)|tree|blob|pulls?|issues|actions)(?:/.*)?$")

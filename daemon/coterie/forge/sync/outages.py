@@ -11,6 +11,7 @@ from coterie.forge.sync.listing import (
     list_handover_problems,
     list_report_problems,
 )
+from coterie.formats.findings import format_on_machine
 from coterie.node.interface import Node
 from coterie_protocols.scheduling.repositories import PROBLEMS, Repository, build_topic
 
@@ -37,8 +38,10 @@ def _list_added(node: Node) -> list[Repository]:
 
 def _explain_outage(node: Node, repository: Repository) -> str:
     leader = elect_leader(node, repository)
-    if leader is None or read_pollers(node, repository)[leader] != READY:
-        return "; ".join(list_access_problems(node, repository, leader))
+    if leader is None or repository.state:
+        return next(list_access_problems(node, repository, leader))
+    if (status := read_pollers(node, repository)[leader]) != READY:
+        return format_on_machine(node.members.get_name(leader), status)
     poll_problem = read_notes(node, build_topic(repository.id, PROBLEMS)).get("poll", "")
     return poll_problem or next(
         chain(list_report_problems(node, repository), list_handover_problems(node, repository)), ""

@@ -16,7 +16,7 @@ import trio
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.triggers.views import AddOptions, PatternView, WaitingRepositoryView
 from coterie.forge.client.api import GitHubApi
-from coterie.forge.client.responses import ApiError
+from coterie.forge.client.responses import STORED_TOKEN, ApiError
 from coterie.forge.credentials.tokens import parse_token
 from coterie.forge.discovery.models import ListedRepository
 from coterie.forge.discovery.rest_source import NOT_FOUND
@@ -26,7 +26,7 @@ from coterie.forge.sync.added import AddedRepositories
 from coterie.forge.sync.added_list import ADDED_MAX, AddedEntry
 from coterie.forge.sync.added_poller import POLLERS, READY, elect_leader, read_pollers
 from coterie.forge.sync.commands import RepositoryCommands
-from coterie.forge.sync.locations import STORED_TOKEN, Location, parse_pattern
+from coterie.forge.sync.locations import Location, parse_pattern
 from coterie.forge.sync.mirrors import RemoteRepository
 from coterie.forge.sync.owner_secrets import list_owner_secrets
 from coterie.forge.sync.patterns import (
@@ -39,6 +39,7 @@ from coterie.forge.sync.patterns import (
     was_removed,
 )
 from coterie.forge.sync.sharing import plan_sharing
+from coterie.formats.findings import format_on_machine
 from coterie.node.interface import Node
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
@@ -194,7 +195,7 @@ class PatternService:
     def _build_view(self, pattern: Pattern) -> PatternView:
         node, scanner = self.added.node, self._elect_scanner(pattern)
         get_name, statuses = node.members.get_name, read_pollers(node, pattern.as_repository())
-        problems = [f"on {get_name(member)}: {text}" for member, text in statuses.items() if text != READY]
+        problems = [format_on_machine(get_name(member), text) for member, text in statuses.items() if text != READY]
         if scanner is None:
             problems = ["no machine with access to it is online"]
         command = ("coterie", "repository", "migrate" if pattern.is_migration else "add")

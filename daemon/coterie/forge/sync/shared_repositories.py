@@ -15,6 +15,7 @@ import structlog
 
 from coterie.cluster.members.views import CredentialView
 from coterie.cluster.secrets.given_values import SERVERS, GivenValues
+from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.credentials.app_key_sharing import decode_app_key, encode_app_key
 from coterie.forge.sync.added_list import AddedEntry
@@ -25,6 +26,8 @@ from coterie_protocols.clock.provenance import HostType
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
+from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.notes import SERVERS_SCOPE, SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 _REPOSITORY: Final = "repository"
@@ -179,6 +182,10 @@ def _describe_unused(record: SharedRecord) -> CredentialView | None:
     if record.name.startswith(_TOKEN_PREFIX):
         return CredentialView(f"an earlier token for {record.repository_name or 'a forge'}", fix)
     return None
+
+
+def is_shared(replica: ReplicaQueries, repository_id: str) -> bool:
+    return RecordNotes(replica, SHARED_TOPIC_PREFIX + SERVERS_SCOPE).has(_build_share(repository_id).id)
 
 
 def format_share_command(url: str) -> str:

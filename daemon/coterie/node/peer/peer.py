@@ -19,7 +19,7 @@ from coterie.node.peer.history import HistoryRetention
 from coterie.node.peer.inbox import Inbox
 from coterie.node.peer.metrics import Metrics
 from coterie.node.peer.pending_requests import PendingRequests
-from coterie.node.peer.running_tasks import RunningTasks
+from coterie.node.peer.running_tasks import FindFault, RunningTasks, find_no_fault
 from coterie.node.peer.unfinished_tasks import UnfinishedTasks
 from coterie.node.peer.worker_tasks import WorkerTasks
 from coterie.node.ports.blobs import Blobs
@@ -180,7 +180,14 @@ class Peer:
     def _get_name(self, peer: PeerId) -> str:
         return "this machine" if peer == self.replica.me else self.replica.members.get_name(peer)
 
-    async def run(self, network: Network, blob_fetcher: BlobFetcher, runner: Runner, launcher: Launcher) -> None:
+    async def run(
+        self,
+        network: Network,
+        blob_fetcher: BlobFetcher,
+        runner: Runner,
+        launcher: Launcher,
+        find_fault: FindFault = find_no_fault,
+    ) -> None:
         """Run until cancelled, executing effects through these adapters, which may themselves make requests.
 
         Store errors propagate, because a peer that cannot save events must stop.
@@ -188,6 +195,7 @@ class Peer:
         async with trio.open_nursery() as nursery:
             self._network, self._blob_fetcher, self._nursery = network, blob_fetcher, nursery
             self._runner, self._launcher = runner, launcher
+            self._tasks.find_fault = find_fault
             self._blob_watcher = BlobWatcher(blob_fetcher.estimate_transfer, self.deliver)
             self.replica.persistence.restore_clock_lead(self._clock_lead_ms, self.now())
             draining = bool(self._store.get_metadata(DRAIN_KEY))
@@ -332,6 +340,7 @@ class Peer:
             case ViewChanged():
                 self._tasks.forward_cancellations(effect.run, self._runner)
                 self._tasks.stop_refused()
+                self.workers.hand_over_singletons()
                 self.node.changes.notify(effect.run)
             case _:
                 assert_never(effect)
@@ -343,17 +352,12 @@ class Peer:
             log.info("no other machine is using this machine's key any longer; accepting jobs again")
 
     def _drain(self, effect: Drain) -> None:
-        """Start or stop draining, and persist the drain state if requested.
-
-        Singleton tasks are handed over; jobs run to completion.
-        """
+        """Start or stop draining, and persist the drain state if requested."""
         self._store.set_metadata(DRAIN_KEY, "yes" if effect.on and effect.persistent else "")
         description = (
             "is draining: it accepts no new jobs and finishes the running ones" if effect.on else "accepts jobs again"
         )
         log.info(f"this machine {description}", by=self._get_name(effect.by))
-        if effect.on:
-            self.workers.release_singletons("this machine is draining")
 
     def _note_rejection(self, effect: MembershipRejected) -> None:
         hint = "with a new invitation, run `coterie down`, then `coterie join --replace TOKEN`"

@@ -43,6 +43,14 @@ anything.
 log = structlog.get_logger(__name__)
 
 
+FindFault = Callable[[], Awaitable[str]]
+"""Checks the machine, informs the replica if its fitness has changed, and returns its fault or an empty string."""
+
+
+async def find_no_fault() -> str:
+    return ""
+
+
 @dataclass(slots=True)
 class RunningTasks:
     """The tasks running on this machine, by claim. Each ends with a `TaskEnded` stimulus, whatever its outcome."""
@@ -59,6 +67,7 @@ class RunningTasks:
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
     artifacts_across_repositories: bool = False
+    find_fault: FindFault = find_no_fault
     steps: dict[Cid, str | None] = field(default_factory=dict[Cid, str | None])
     """The current step of each task, or None if its `if` holds and it has not reached its first step."""
     _scopes: dict[Cid, trio.CancelScope] = field(default_factory=dict[Cid, trio.CancelScope])
@@ -162,6 +171,8 @@ class RunningTasks:
         self._cleaning_up.discard(task.claim)
         self._announce_begun.pop(task.claim, None)
         unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
+        if result is None or result.status == "failure":
+            await self.find_fault()  # this must come first, because it decides whether a release counts
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
 
     async def evaluate_condition(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher) -> None:
@@ -236,6 +247,8 @@ class RunningTasks:
     async def _execute(
         self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, store: BlobArtifactStore
     ) -> TaskResult:
+        if task.worker is None and not task.gate and (fault := await self.find_fault()):
+            raise TryLater(fault)
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)
         if INPUT not in task.inputs or task.worker is None:
             for blob in blobs:

@@ -12,7 +12,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.claims.workers import Tags, is_singleton_task
+from coterie_protocols.scheduling.claims.workers import Tags, get_worker_tags, is_singleton_task
 from coterie_protocols.stimuli import Stimulus, TaskResult, WorkerLeft, WorkerWaiting
 
 WORKERS_MAX: Final = 100
@@ -179,13 +179,21 @@ class WorkerTasks:
         inline_input = start.inputs.get(INPUT)
         return self._blobs.read_bytes(start.plan) if inline_input is None else inline_input.encode()
 
-    def release_singletons(self, reason: str) -> None:
+    def release_singletons(self, reason: str, may_keep: Callable[[frozenset[str]], bool] = lambda _: False) -> None:
         """Finish this machine's singleton tasks so that other members can take them over."""
         for task in self._assigned.values():
             run = self._replica.runs.get(task.start.run)
-            if run is not None and run.submission is not None and is_singleton_task(run.submission.op):
+            if run is None or run.submission is None or not is_singleton_task(run.submission.op):
+                continue
+            if not task.lost_reason and not may_keep(get_worker_tags(run.submission.op) or frozenset()):
                 task.lost_reason = reason
                 task.complete(TaskResult("success"))
+
+    def hand_over_singletons(self) -> None:
+        """If this machine is unfit, finish the singleton tasks for which a fit member waits."""
+        fitness = self._replica.capacity.fitness
+        if reason := fitness.explain(self._replica.me):
+            self.release_singletons(reason, fitness.may_serve)
 
     def stop(self, effect: StopTask) -> None:
         """Record why a task is being taken from its worker."""

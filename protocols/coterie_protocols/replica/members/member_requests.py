@@ -86,10 +86,8 @@ class MemberRequests:
         if member == self.me:
             raise UserError("a machine cannot be its own successor", "name another admin; see: coterie peer list")
         if not self.state.authority.has_role(member, "admin"):
-            name, roles = self.get_name(member), sorted({*self.state.members[member].roles, "admin"})
-            raise UserError(
-                f"{name} is not an admin", f"promote it first: coterie peer role {quote(name)} {' '.join(roles)}"
-            )
+            name = self.get_name(member)
+            raise UserError(f"{name} is not an admin", f"promote it first: coterie peer role {quote(name)} --add admin")
 
     def _build_op(self, request: _MemberChange) -> AdminOp:
         member, authority = request.member, self.state.authority

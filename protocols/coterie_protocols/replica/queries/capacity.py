@@ -11,6 +11,7 @@ from coterie_protocols.resources import MachineStatus, Resources
 from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey
 from coterie_protocols.scheduling.claims.workers import Tags
+from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
@@ -23,6 +24,10 @@ class CapacityQueries:
 
     _scheduler: Scheduler
     _stored: EventReader
+
+    @property
+    def fitness(self) -> Fitness:
+        return Fitness(self._scheduler.candidates)
 
     def get_labels(self, peer: PeerId) -> frozenset[str]:
         """Return the labels of a member in lower case."""
@@ -41,7 +46,7 @@ class CapacityQueries:
         return self._scheduler.candidates.get_machine(peer)
 
     def get_pause_reason(self, peer: PeerId) -> str:
-        """Return why a member's `pause` setting stops it from claiming jobs now, or "" if it does not."""
+        """Return why a member's `pause` setting or a fault stops it from claiming jobs now, or ""."""
         return self._scheduler.candidates.get_pause_reason(peer)
 
     def get_request(self, peer: PeerId, labels: Iterable[str]) -> Resources:

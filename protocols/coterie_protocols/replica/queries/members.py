@@ -111,8 +111,8 @@ class MemberQueries(Mapping[PeerId, Member]):
         return self._scheduler.get_name(peer)
 
     def get_names(self) -> dict[str, str]:
-        """Return the names of all members by peer ID."""
-        return {peer: self.get_name(peer) for peer in self}
+        """Return the names of all current and former members by peer ID."""
+        return {peer: self.get_name(peer) for peer in (*self, *self.former)}
 
     def has_name(self, peer: PeerId) -> bool:
         """Return False for a founder that has not published a name yet: its entry names only the coterie."""

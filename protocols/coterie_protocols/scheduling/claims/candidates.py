@@ -196,7 +196,7 @@ class Candidates:
         return announcement.machine if announcement else None
 
     def get_pause_reason(self, peer: PeerId) -> str:
-        """Return why a peer's `pause` setting stops it from claiming jobs now, or "" if it does not."""
+        """Return why a peer's `pause` setting or a fault stops it from claiming jobs now, or ""."""
         machine = self.get_machine(peer)
         return machine.pause_reason if machine else ""
 

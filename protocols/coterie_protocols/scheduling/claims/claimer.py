@@ -32,6 +32,7 @@ from coterie_protocols.scheduling.claims.workers import (
     is_for_workers,
     select_announced_tags,
 )
+from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_files import find_large_inputs
 from coterie_protocols.scheduling.settings import MemberLimits
@@ -275,10 +276,12 @@ class Claimer:
 
     def get_free_workers(self) -> Mapping[int, Tags]:
         """Return the waiting local workers that have not been assigned a task."""
-        if not self.workers.local.waiting or self.candidates.paused or not self._may_claim():
+        if not self.workers.local.waiting or not self._may_claim():
             return {}
         assigned = {held.worker for held in self.held.values()}
-        return {worker: tags for worker, tags in self.workers.local.waiting.items() if worker not in assigned}
+        may_serve = Fitness(self.candidates).may_serve
+        waiting = self.workers.local.waiting.items()
+        return {worker: tags for worker, tags in waiting if worker not in assigned and may_serve(tags)}
 
     def get_announced_workers(self) -> WorkerTags:
         """Return the tags of the idle and the busy local workers, for an announcement."""

@@ -49,6 +49,7 @@ from coterie_protocols.scheduling.claims.claim_acks import AwaitedAcks
 from coterie_protocols.scheduling.claims.conditions import Conditions
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey, is_careful
 from coterie_protocols.scheduling.claims.workers import is_for_workers, is_singleton_task
+from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.attempts import describe_attempt
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
@@ -251,7 +252,12 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             del self._held[cid]
             if held.stop != "lost" or held.is_protected:  # a protected claim may still be granted
                 ops.append(held.build_release())
-        return ops
+        return self._mark_unfit(ops)
+
+    def _mark_unfit(self, ops: list[Op]) -> list[Op]:
+        if not ops or Fitness(self._candidates).is_fit(self._candidates.me):
+            return ops
+        return [replace(op, unfit=True) if isinstance(op, Release) else op for op in ops]
 
     def renew(self, announced_at: float) -> None:
         """Renew all leases from `announced_at`, the time of a heartbeat after which another member responded."""
@@ -299,8 +305,9 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def on_task_ended(self, stimulus: TaskEnded) -> list[Op]:
         """Drop the claim of a task that has finished locally, and return the ops that record the outcome."""
         held = self._held.pop(stimulus.claim, None)
-        if held is None:
-            return []
+        return [] if held is None else self._mark_unfit(self._build_outcome(held, stimulus))
+
+    def _build_outcome(self, held: HeldClaim, stimulus: TaskEnded) -> list[Op]:
         result = self._apply_approval(held, stimulus.result)
         match held.stop:
             case "lost":  # the release has no effect on the task, but shows in its history that the attempt started

@@ -49,10 +49,10 @@ def _extract_tags(event: str, labels: Iterable[str]) -> Tags | None:
 
 def is_singleton_task(run: Submit) -> bool:
     """Return whether the submission is a singleton task rather than one submitted by a user."""
-    return _has_singleton_tag(get_worker_tags(run))
+    return has_singleton_tag(get_worker_tags(run))
 
 
-def _has_singleton_tag(tags: Tags | None) -> bool:
+def has_singleton_tag(tags: Tags | None) -> bool:
     return any(tag.startswith(SINGLETON_TAG_PREFIX) for tag in tags or ())
 
 
@@ -64,7 +64,7 @@ def is_for_workers(run: Run) -> bool:
 def is_user_task(run: Run) -> bool:
     """Return whether the run is a worker task that a user submitted."""
     tags = None if run.origin is None else _extract_tags(run.origin.event, run.origin.labels)
-    return tags is not None and not _has_singleton_tag(tags)
+    return tags is not None and not has_singleton_tag(tags)
 
 
 def accepts_tags(offered: Tags, required: Tags) -> bool:

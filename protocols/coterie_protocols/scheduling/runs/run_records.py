@@ -19,6 +19,7 @@ from coterie_protocols.clock.ops import (
     Submit,
     TaskSpec,
 )
+from coterie_protocols.clock.submission import RULES_V5
 from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.encoding import Cid, Value, encode, encode_base32
@@ -369,9 +370,8 @@ class RunRecords(DroppableRecords):
         if self.submission is None:
             return resolve(record, 0, authority)
         submit = self.submission.op
-        return resolve(
-            record, submit.retries, authority, once=submit.guarantee == "at-most-once" and self.sequence is None
-        )
+        once = submit.guarantee == "at-most-once" and self.sequence is None
+        return resolve(record, submit.retries, authority, once=once, excuses=submit.rules >= RULES_V5)
 
     def get_decisions(self, authority: Authority) -> RunDecisions:
         """Return the combined effect of the quorum decisions about the run."""

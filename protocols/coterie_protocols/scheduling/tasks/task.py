@@ -20,6 +20,8 @@ if TYPE_CHECKING:  # standalone runs have no members
 Order = tuple[int, bytes]
 ATTEMPTS_LOST_MAX: Final = 20
 """A task fails after this many attempts without a result, because it presumably crashes every machine that runs it."""
+ATTEMPTS_EXCUSED_MAX: Final = 200
+"""Further releases of unfit members count as lost attempts, because the task may be what fills their disks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,19 +100,23 @@ class TaskAttemptState:
 OPEN: Final = TaskAttemptState("open", 1)
 
 
-def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: bool = False) -> TaskAttemptState:
+def resolve(
+    record: TaskRecord, retries: int, authority: "Authority", *, once: bool = False, excuses: bool = False
+) -> TaskAttemptState:
     """Derive the state of a task: its accepted result, otherwise its holding claim, otherwise its open attempt.
 
     Attempts are processed in order. The valid claim with the lowest `order` holds an attempt, and the result whose
     claim has the lowest `order` wins. A failure is final only after `retries` are used up.
 
     If the holder loses the `work` role, the next attempt opens. If `once` is set, the task is marked as lost instead.
-    A claim of ATTEMPT_MAX counts as released, because no claim could supersede it.
+    A claim of ATTEMPT_MAX counts as released, because no claim could supersede it. With `excuses`, the releases
+    of unfit members do not count toward ATTEMPTS_LOST_MAX.
     """
     attempts = _find_valid_claims(record, authority)
     discarded = find_discarded_claims(record, authority)
     best_done = _find_winning_results(record, attempts, discarded, authority)
     task_state, failures, previous = OPEN, 0, None
+    excused = 0
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
         done, is_final = best_done.get(attempt), attempt == ATTEMPT_MAX
@@ -121,7 +127,10 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
             failures += 1
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures)
         elif released or not authority.has_role(winner.author, "work"):
-            is_last = attempt - failures >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
+            if excuses and any(release.unfit for release in _list_releases(record, winner, authority)):
+                excused = min(excused + 1, ATTEMPTS_EXCUSED_MAX)
+            lost_attempts = attempt - failures - excused
+            is_last = lost_attempts >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures, lost=is_last)
             if task_state.lost:
                 return task_state  # the loss is permanent: later claims must not revive the task
@@ -167,10 +176,15 @@ def find_discarded_claims(record: TaskRecord, authority: "Authority") -> set[Cid
 
 def is_released(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> bool:
     """Return whether the author of a claim has released it."""
-    return any(
-        release.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
+    return bool(_list_releases(record, claim, authority))
+
+
+def _list_releases(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> list[Release]:
+    return [
+        release
         for header, release in record.releases.values()
-    )
+        if release.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
+    ]
 
 
 def build_digest_value(record: TaskRecord, task_state: TaskAttemptState | None) -> Value:

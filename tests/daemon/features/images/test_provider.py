@@ -1,6 +1,8 @@
 """Tests which images a machine keeps unpacked, with a real sandbox."""
 
 import gzip
+import shutil
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -15,7 +17,9 @@ from coterie.features.images.provider import ImageProvider
 from coterie.features.images.service import ImageService
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
+from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
 from daemon.cluster.test_shared_values import ADMIN, Team
+from protocols.builders import spec, submit
 from support.job_images import build_layer, build_system, compute_digest, file
 
 pytestmark = pytest.mark.needs_tool("busybox")
@@ -50,8 +54,21 @@ async def test_only_a_working_image_is_set_and_only_a_used_one_is_kept(tmp_path:
         with pytest.raises(UserError, match=r"jobs cannot start in the image: .*'/bin/sh'"):
             await set_image(build_layer(file("no-shell")))
         assert list_unpacked() == [service.describe().images[0].variants[0].digest] == [compute_digest(first)]
+
+        shutil.rmtree(*store.directory.glob("*/root"))
+        with store.changes.watch() as offers, trio.fail_after(WAIT_S_MAX):
+            node.changes.notify(None)
+            await offers.wait()
+        await wait_for_only(first)
+
+        first_blobs = set(store.read_index().blobs)
+        pinned = await node.submit(submit(replace(spec("t"), labels=(*store.offered_labels, "nowhere"))))
+        await node.write_notes(PINNED_RUNS_TOPIC, {pinned: "yes"})
+        await node.cancel(pinned, "")
         await set_image(second := build_system("2"))
         await wait_for_only(second)
+        assert first_blobs <= set(store.read_index().blobs)
+        await node.write_notes(PINNED_RUNS_TOPIC, {pinned: ""})
         await service.remove("ubuntu-latest")
         await wait_for_only()
         assert not store.read_index().blobs

@@ -27,7 +27,7 @@ from protocols.builders import EventBuilder, key
 from support.assembly import get_all_routes
 from support.cli_runner import Cli
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
-from support.web_harness import APP, HIDDEN, WebHarness
+from support.web_harness import APP, HIDDEN, WebHarness, fake_oauth_forge
 
 URL = "https://ci.example.org/coterie"
 
@@ -290,3 +290,17 @@ async def test_a_huge_download_locks_nobody_out(mock_clock: MockClock) -> None:
     await download(budget, "client", 1000)
     for client in ("client", "other"):
         budget.admit(client)
+
+
+async def test_a_dead_link_leads_to_sign_in_and_then_to_the_run(tmp_path: Path, monkeypatch) -> None:
+    fake_oauth_forge(monkeypatch)
+    async with WebHarness(tmp_path).start() as web:
+        run = await web.push()
+        url = web.links.get_url(run)
+        await web.links.revoke(run)
+        page = await web.browser.get(url, headers={"accept": "text/html"})
+        assert page.status_code == 404
+        assert f'href="/sign-in?next=/runs/{run}"' in page.text
+        await web.sign_in()
+        redirect = await web.browser.get(url, headers={"accept": "text/html"})
+        assert redirect.headers["location"] == f"/runs/{run}"

@@ -21,7 +21,6 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.features.monitoring.alert_metrics import AlertMetrics
-from coterie.features.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.features.runners.provider import RunnerProvider
 from coterie.features.runners.scopes import RunnerConfig
 from coterie.forge.client.api import GitHubApi, http_client
@@ -267,17 +266,6 @@ async def test_members_with_different_apps_get_a_warning(harness: RepositoryHarn
     assert f"--give {harness.replica.members.get_name(me)}`" in warning
     await update_notes(harness.peer.node, topic, {listing.APP_PREFIX + me: "55"})
     assert harness.service.list_repositories()[0].warnings == tuple(others)
-
-
-def test_an_alert_is_sent_once_if_its_problem_lasts() -> None:
-    problems = {("github.com/acme/app", "outage"): "401", ("github.com/other/app", "outage"): "500"}
-    tracker = AlertTracker(lambda: problems, ("github.com/acme/*",))
-    assert tracker.check({}, 0) == {}
-    sent = tracker.check({}, PERSIST_S_MIN)
-    assert list(sent.values()) == ["github.com/acme/app: 401"]
-    assert (tracker.check(sent, 2 * PERSIST_S_MIN), tracker.list_ended(sent)) == ({}, [])
-    problems.clear()
-    assert (tracker.check(sent, 3 * PERSIST_S_MIN), tracker.list_ended([*sent, "since"])) == ({}, list(sent))
 
 
 @pytest.mark.slow

@@ -6,9 +6,10 @@ import pytest
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import RULES_V2, RULES_V3, TASKS_MAX, Status, TaskSpec
+from coterie_protocols.clock.submission import RULES_V2, RULES_V4, RULES_V5
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
-from coterie_protocols.scheduling.tasks.task import ATTEMPTS_LOST_MAX, TaskView
+from coterie_protocols.scheduling.tasks.task import ATTEMPTS_EXCUSED_MAX, ATTEMPTS_LOST_MAX, TaskView
 from protocols.builders import EventBuilder, cancel, claim, done, release, run_of, spec, submit
 from protocols.histories import Observer
 
@@ -16,11 +17,11 @@ from protocols.histories import Observer
 class Case:
     """A run submitted by the founder, in which member 2 executes tasks in the order that a test chooses."""
 
-    def __init__(self, *tasks: TaskSpec, retries: int = 0) -> None:
+    def __init__(self, *tasks: TaskSpec, retries: int = 0, rules: int = RULES_V2) -> None:
         self.pen = EventBuilder()
         self.pen.join(2)
         self.pen.join(3, "work")
-        self.submission = self.pen.write(1, submit(*tasks, retries=retries))
+        self.submission = self.pen.write(1, replace(submit(*tasks, retries=retries), rules=rules))
         self.id = run_of(self.submission)
         self.observer = Observer(self.pen.coterie)
         self.catch_up()
@@ -53,12 +54,12 @@ class Case:
         self.catch_up()
         return event
 
-    def lose(self, task: str) -> None:
+    def lose(self, task: str, attempts: int = ATTEMPTS_LOST_MAX, unfit: bool = False) -> None:
         """Claim and release a task until it is abandoned."""
         held: Event | None = None
-        for attempt in range(1, ATTEMPTS_LOST_MAX + 1):
+        for attempt in range(1, attempts + 1):
             held = self.pen.write(2, claim(self.id, task, attempt, held))
-            self.pen.write(2, release(self.id, held, task=task, attempt=attempt))
+            self.pen.write(2, replace(release(self.id, held, task=task, attempt=attempt), unfit=unfit))
         self.catch_up()
 
     def cancel(self, author: int = 1, task: str = "") -> None:
@@ -299,3 +300,17 @@ def test_success_touches_only_affected_tasks(tasks: list[TaskSpec], concerned: l
     case = Case(*tasks)
     case.end("m0")
     assert case.observer.touched == {(case.id, task) for task in concerned}
+
+
+@pytest.mark.parametrize(
+    ("rules", "attempts", "status"),
+    [
+        (RULES_V4, ATTEMPTS_LOST_MAX, "failure"),
+        (RULES_V5, 2 * ATTEMPTS_LOST_MAX, None),
+        (RULES_V5, ATTEMPTS_LOST_MAX + ATTEMPTS_EXCUSED_MAX, "failure"),
+    ],
+)
+def test_the_releases_of_an_unfit_machine_do_not_count_in_new_runs(rules: int, attempts: int, status) -> None:
+    case = Case(rules=rules)
+    case.lose("t", attempts, unfit=True)
+    assert case.view("t").status == status

@@ -85,7 +85,7 @@ class JobImageStore:
         return sum(description[2] for description in descriptions if description)
 
     def has(self, name: str) -> bool:
-        return self._read_description(name) is not None
+        return self._read_description(name) is not None and (self.directory / name / "root").is_dir()
 
     def _read_description(self, name: str) -> tuple[str, dict[str, str], int] | None:
         try:
@@ -98,7 +98,7 @@ class JobImageStore:
     def use(self, name: str | None) -> Generator[UnpackedImage | None]:
         """Yield the image in a directory and keep it from being removed, or yield None if it is not there."""
         with self._lock(name, fcntl.LOCK_SH) as is_locked:
-            description = self._read_description(name) if name and is_locked else None
+            description = self._read_description(name) if name and is_locked and self.has(name) else None
             yield description and UnpackedImage(os.path.realpath(f"{self.directory}/{name}/root"), *description[:2])
 
     @contextmanager

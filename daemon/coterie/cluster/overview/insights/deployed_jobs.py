@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Status
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.authority.trust import get_declared_origin
@@ -35,6 +36,8 @@ class DeployedJob(NamedTuple):
     """The Lamport time of the result, or of the claim if it was interrupted, which may be recorded much later."""
     position: int = 0
     """The position of the grant, or 0 if the job is not protected."""
+    machine: PeerId | None = None
+    """The machine that ran it or, if it was interrupted, that was lost."""
 
 
 def is_trusted(run: Run) -> bool:
@@ -59,7 +62,11 @@ def list_deployed_jobs(entry: IndexEntry, runs: RunQueries, stopping: Container[
             record = item.done or runs.get_task_state(entry.run, spec.id).claim
             assert record is not None, "an interrupted task has a claim"
             position = runs.get_grant_position(entry.run, spec.id) or 0
-            by_job[item.environment, spec.job].append(item._replace(lamport=record.header.lamport, position=position))
+            machine = _find_lost_machine(entry.run, spec, runs) if item.is_interrupted else None
+            located = item._replace(
+                lamport=record.header.lamport, position=position, machine=machine or record.header.author
+            )
+            by_job[item.environment, spec.job].append(located)
     return [
         items[0]._replace(
             job=job if items[0].job and len(items) > 1 else items[0].job,
@@ -68,9 +75,18 @@ def list_deployed_jobs(entry: IndexEntry, runs: RunQueries, stopping: Container[
             lamport=max(item.lamport for item in items),
             position=max(item.position for item in items),
             is_interrupted=any(item.is_interrupted for item in items),
+            machine=max(items, key=lambda item: item.is_interrupted).machine,
         )
         for (_, job), items in by_job.items()
     ]
+
+
+def _find_lost_machine(run: Run, spec: TaskSpec, runs: RunQueries) -> PeerId | None:
+    """The failure of an unprotected task is recorded by the next claimant, which has not run it."""
+    state = runs.get_task_state(run, spec.id)
+    if spec.protected or state.done is None or state.claim is None:
+        return None
+    return next((claim.author for claim in run.get_claims(spec.id) if claim.cid == state.claim.op.supersedes), None)
 
 
 def _iter_task_deployments(entry: IndexEntry, spec: TaskSpec, runs: RunQueries) -> Iterator[DeployedJob]:

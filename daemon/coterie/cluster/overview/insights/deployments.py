@@ -6,8 +6,8 @@ come from the pushes that started runs, so that list can be incomplete.
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
-from itertools import islice
+from dataclasses import dataclass, field, replace
+from itertools import islice, takewhile
 from typing import Final
 
 import trio
@@ -91,11 +91,12 @@ async def list_pending_deployments(sources: Sources, own: IndexEntry) -> Pending
     await sources.rows.fetch_plans([own, *pushes])
     views: list[PendingDeploymentView] = []
     for name in names[:ENVIRONMENTS_SHOWN]:
-        current = (await _describe_environment(sources, name, found.get(name, ()))).current
+        environment = await _describe_environment(sources, name, found.get(name, ()))
+        current = environment.current
         view = _compare(sources, name, current, own, pushes) if current else PendingDeploymentView(name, None)
         tasks = [spec.id for spec, gate in gates if name in map(str.lower, gate.environments)]
         newer = [sources.runs.find_overtaking_run(own.run, [task]) for task in tasks]
-        views.append(replace(view, overtaken_by=newer[0] if all(newer) else None))
+        views.append(replace(view, overtaken_by=newer[0] if all(newer) else None, interrupted=environment.interrupted))
     return PendingDeploymentsView(own.run.id, tuple(views))
 
 
@@ -132,18 +133,36 @@ async def select_deploying(sources: Sources, entries: Iterable[IndexEntry]) -> l
     return selected
 
 
-async def find_current_deployments(sources: Sources, runs: Sequence[IndexEntry]) -> tuple[dict[str, CommitView], bool]:
-    """Return the commit that these runs have left in each environment, and whether all their data was available."""
-    current, is_complete = dict[str, CommitView](), True
+@dataclass(slots=True)
+class CurrentDeployments:
+    """The commit in each environment, and the machines of the deployments that were interrupted since."""
+
+    commits: dict[str, CommitView] = field(default_factory=dict[str, CommitView])
+    interrupted: dict[str, str] = field(default_factory=dict[str, str])
+    is_complete: bool = True
+    """Whether all data of the runs was available."""
+
+
+async def find_current_deployments(sources: Sources, runs: Sequence[IndexEntry]) -> CurrentDeployments:
+    """Return what these runs have left in each environment."""
+    current = CurrentDeployments()
     for name, newest in sorted((await _find_deployments(sources, runs)).items())[:ENVIRONMENTS_SHOWN]:
-        for item, done in ((item, item.done) for item in newest if item.status == "success" and item.done):
-            [jobs] = await sources.fetch_records([done])
+        for item in newest:
+            if item.is_interrupted:
+                current.interrupted.setdefault(name, _name_machine(sources, item))
+            if item.status != "success" or item.done is None:
+                continue
+            [jobs] = await sources.fetch_records([item.done])
             if all(job.is_deployment for job in jobs or () if job.id == item.id):
                 await sources.rows.fetch_plans([item.entry])
-                current[name] = _describe_source(sources, item.entry)[1]
-                is_complete &= jobs is not None and item.entry.commit is not None
+                current.commits[name] = _describe_source(sources, item.entry)[1]
+                current.is_complete &= jobs is not None and item.entry.commit is not None
                 break
-    return current, is_complete
+    return current
+
+
+def _name_machine(sources: Sources, deployment: DeployedJob) -> str:
+    return sources.service.peer.node.members.get_name(deployment.machine) if deployment.machine else ""
 
 
 async def _find_deployments(sources: Sources, entries: Iterable[IndexEntry]) -> dict[str, list[DeployedJob]]:
@@ -180,8 +199,10 @@ async def _describe_environment(sources: Sources, name: str, newest: Sequence[De
                 history.append(_describe(sources, item, own.environment_url if own else ""))
         current = next((view for view in history if view.status == "success"), None)
         if len(history) >= HISTORY_SHOWN:
-            remaining = [item for item in remaining if item.status == "success"]
-    return EnvironmentHistoryView(name, current, tuple(history[:HISTORY_SHOWN]))
+            remaining = [item for item in remaining if item.status == "success" or item.is_interrupted]
+    newer = takewhile(lambda view: view is not current, history)
+    interrupted = next((view for view in newer if view.is_interrupted), None)
+    return EnvironmentHistoryView(name, current, tuple(history[:HISTORY_SHOWN]), interrupted)
 
 
 def _describe_source(sources: Sources, entry: IndexEntry) -> tuple[str, CommitView]:
@@ -207,5 +228,6 @@ def _describe(sources: Sources, deployment: DeployedJob, url: str) -> Deployment
         approval=next((job.approval for job in jobs if job.id == task), ""),
         is_trial=entry.origin.is_trial,
         is_interrupted=deployment.is_interrupted,
+        machine=_name_machine(sources, deployment),
         job_name=next((job.name for job in jobs if job.id == deployment.job), ""),
     )

@@ -69,6 +69,8 @@ class DeploymentView:
     is_interrupted: bool = False
     job_name: str = ""
     """The name to show for `job`, or empty if that stands for several jobs."""
+    machine: str = ""
+    """The name of the machine on which it ran."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +80,8 @@ class EnvironmentHistoryView:
     environment: str
     current: DeploymentView | None
     history: tuple[DeploymentView, ...]
+    interrupted: DeploymentView | None = None
+    """The last interrupted deployment since `current`. The environment may be between the two."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +124,8 @@ class PendingDeploymentView:
     compare_url: str = ""
     overtaken_by: str | None = None
     """The newer run because of which the job will be cancelled even if it is approved."""
+    interrupted: DeploymentView | None = None
+    """The last interrupted deployment since `current`."""
 
 
 @dataclass(frozen=True, slots=True)

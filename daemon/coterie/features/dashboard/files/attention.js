@@ -74,11 +74,14 @@ function Outages() {
   const isAdmin = status?.roles.includes("admin");
   const { data: report } = useLiveQuery(isAdmin && "/v1/checks", isRelevant);
   const { data: listing } = useLiveQuery(isAdmin && "/v1/repositories", isRelevant);
-  const isOutage = ({ name, level }) => (name === "voters" ? status.missing_voters.length > 0 : level === "fail" && !["isolation", "same key"].includes(name));
+  const isOutage = ({ name, level, value }) => {
+    if (name === "voters") return status.missing_voters.length > 0;
+    const isAboutPattern = name === "repositories" && listing?.patterns.some(({ pattern }) => value.startsWith(pattern));
+    return name === "availability" || isAboutPattern || (level === "fail" && !["isolation", "same key"].includes(name));
+  };
   return html`<${ErrorMessage} error=${getDuplicateKeyError(status)} />
     ${report?.checks.filter(isOutage).map(({ value, fix }) => html`<${ErrorMessage} key=${value} error=${{ message: value, hint: fix }} />`)}
-    ${listing?.patterns.map(({ pattern, problems, waiting }) => html`
-      ${problems.map((message) => html`<p class="notice" key=${message}>${pattern}: ${message}</p>`)}
+    ${listing?.patterns.map(({ waiting }) => html`
       ${waiting.map(({ repository, reason, command }) => html`<p class="notice" key=${repository}><span>
         <b>${shortenRepository(repository)}</b> waits for an admin (${reason}). To add it: <code>${command}</code></span></p>`)}`)}`;
 }

@@ -239,7 +239,7 @@ export const mayCancel = (row, maySubmit) => Boolean(row && (IS_REMOTE ? maySubm
 /** Return a function that maps a peer ID to a display name. Remotely, only the names that come with a `run` are known. */
 export function usePeerNames(run = null) {
   const { data } = useLiveQuery(IS_REMOTE ? null : "/v1/members", (change) => change.coterie);
-  const names = useMemo(() => new Map(data?.members.map((member) => [member.peer, member.name])), [data]);
+  const names = useMemo(() => new Map([...(data?.members ?? []), ...(data?.former ?? [])].map((member) => [member.peer, member.name])), [data]);
   return (peer) => names.get(peer) || run?.machines?.[peer] || shortenPeerId(peer);
 }
 

@@ -98,7 +98,9 @@ function Row({ row, detail }) {
     <td>${typeof detail?.typical_s === "number" ? html`<span class="duration" title="Median of ${detail.workflow}">${formatDuration(detail.typical_s)}</span>` : null}</td>
     <td>${row.open_pull_requests || null}</td>
     <td>${deployed.length ? html`<a class="deployed" href=${withQuery("/deployments", { repository: detail.name_in_runs })}>${deployed.map(([environment, { sha, title }]) =>
-      html`<span key=${environment} title=${title}>${environment} <code class="quiet-text">${sha.slice(0, 7)}</code></span>`)}</a>` : null}</td>
+      html`<span key=${environment} title=${title}>${environment} <code class="quiet-text">${sha.slice(0, 7)}</code></span>`)}</a>` : null}
+      ${Object.entries(detail?.interrupted ?? {}).map(([environment, machine]) =>
+        html`<p class="is-warn" key=${environment}><${StatusIcon} kind="warn" /> ${environment}: interrupted on ${machine}</p>`)}</td>
     <td>${row.last_run_ms === null ? null : html`<${RelativeTime} at=${new Date(row.last_run_ms).toISOString()} />`}</td>
   </tr>`;
 }

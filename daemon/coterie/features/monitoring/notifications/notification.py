@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Final, Literal
 
+from coterie.features.monitoring.notifications.alerts import Alert
 from coterie.features.monitoring.notifications.result_changes import Result
 from coterie.formats.short_names import hide_placeholder
 
@@ -111,7 +112,7 @@ class Notification:
     """
 
     id: str
-    kind: Literal["changes", "test", "repositories"]
+    kind: Literal["changes", "test", "repositories", "machines", "recovered"]
     coterie: str
     machine: str
     title: str
@@ -123,8 +124,8 @@ class Notification:
 
     @property
     def is_bad_news(self) -> bool:
-        """Whether any workflow failed, was cancelled or needs approval, or a repository has a problem."""
-        return self.kind == "repositories" or any(change.result != "fixed" for change in self.changes)
+        """Whether any workflow failed, was cancelled or needs approval, or there is an incident."""
+        return self.kind in ("repositories", "machines") or any(change.result != "fixed" for change in self.changes)
 
     def as_json(self) -> bytes:
         """Return the webhook payload."""
@@ -149,10 +150,10 @@ def build_change_notification(
     return Notification(id_, "changes", coterie, machine, title, "\n".join(lines), summaries, left_out, waited_s)
 
 
-def build_alert_notification(id_: str, coterie: str, machine: str, problems: Sequence[str]) -> Notification:
-    """Build the message about repositories that cannot be polled or reported, or whose tokens expire."""
-    lines = [*problems[:CHANGES_MAX], "see: coterie repository list", f"sent by {machine} in coterie {coterie}"]
-    return Notification(id_, "repositories", coterie, machine, "A repository needs attention", "\n".join(lines))
+def build_alert_notification(id_: str, coterie: str, machine: str, alert: Alert) -> Notification:
+    """Build the message about an incident, or about its end."""
+    lines = [*alert.lines, f"sent by {machine} in coterie {coterie}"]
+    return Notification(id_, alert.kind, coterie, machine, alert.title, "\n".join(lines))
 
 
 def build_test_notification(id_: str, coterie: str, machine: str) -> Notification:

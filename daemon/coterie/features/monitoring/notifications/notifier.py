@@ -8,7 +8,7 @@ import hashlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
@@ -55,7 +55,9 @@ NOTE_ATTEMPTS_MAX: Final = 3
 NOTE_RETRY_S: Final = 10.0
 SINCE_KEY: Final = "since"
 """The note key for the time when the target was first used. Runs that finished earlier are ignored."""
+LAST_ALERT_KEY: Final = "last alert"
 ID_CHARS: Final = 32
+ALERTS_PER_CHECK_MAX: Final = 5
 
 log = structlog.get_logger(__name__)
 
@@ -113,6 +115,20 @@ class Notifier:
 
     async def run(self) -> None:
         """Send notifications whenever this member holds the singleton task, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            if self.alerts:
+                nursery.start_soon(self._observe, self.alerts)
+            await self._take_turns()
+
+    async def _observe(self, alerts: AlertTracker) -> None:
+        while True:
+            alerts.check(self._read_notes(), trio.current_time())
+            await trio.sleep(CHECK_INTERVAL_S)
+
+    def _read_notes(self) -> dict[str, str]:
+        return {key: note.text for key, note in self.replica.coterie.get_notes(self.topic).items()}
+
+    async def _take_turns(self) -> None:
         backoff_s = BACKOFF_S
         while True:
             async with self.duties.hold(self.topic):
@@ -139,8 +155,8 @@ class Notifier:
                 self.replica.runs, notes, max(int(since), self.wall_ms() - RECENT_MS), self.scope
             )
             self._pending = dict.fromkeys(changes.find_missed(), trio.current_time())
+            alerts_at = trio.current_time() + BATCH_WINDOW_S if self.alerts else inf
             while True:
-                alerts_at = self.alerts.checked_at + CHECK_INTERVAL_S if self.alerts else inf
                 with trio.move_on_at(min(self._compute_due_time(), alerts_at)):
                     await watcher.wait()
                 for id_ in filter(None, watcher.take(len(watcher.pending))):
@@ -148,20 +164,23 @@ class Notifier:
                         self._add_pending(change)
                 if self._compute_due_time() <= trio.current_time() and not await self._send_pending():
                     return
-                if self.alerts and alerts_at <= trio.current_time() and not await self._send_alerts(self.alerts):
-                    return
+                if self.alerts and alerts_at <= trio.current_time():
+                    if not await self._send_alerts(self.alerts):
+                        return
+                    alerts_at = trio.current_time() + BATCH_WINDOW_S
 
     async def _send_alerts(self, alerts: AlertTracker) -> bool:
         """Send the alerts that no member has sent yet. Return False if sending failed."""
-        sent = self.replica.coterie.get_notes(self.topic)
-        due = alerts.check(sent, trio.current_time())
-        if due:
-            id_ = hashlib.sha256(repr(sorted(due.items())).encode()).hexdigest()[:ID_CHARS]
-            problems = list(map(sanitize_line, due.values()))
-            if not await self._deliver(build_alert_notification(id_, *self.get_names(), problems)):
-                return False
-        if notes := dict.fromkeys(alerts.list_ended(sent), "") | dict.fromkeys(due, "sent"):
+        if notes := alerts.extend_sent(self._read_notes()):
             await self._record(notes)
+        for alert in alerts.list_due(self._read_notes())[:ALERTS_PER_CHECK_MAX]:
+            # Chaining the IDs keeps a receiver from discarding the next incident of a machine as a repeated message.
+            previous = self._read_notes().get(LAST_ALERT_KEY, "")
+            id_ = hashlib.sha256(repr((previous, sorted(alert.notes.items()))).encode()).hexdigest()[:ID_CHARS]
+            clean = replace(alert, title=sanitize_line(alert.title), lines=list(map(sanitize_line, alert.lines)))
+            if not await self._deliver(build_alert_notification(id_, *self.get_names(), clean)):
+                return False
+            await self._record({**alert.notes, LAST_ALERT_KEY: id_})
         return True
 
     def _add_pending(self, change: ResultChange) -> None:

@@ -7,6 +7,7 @@ from functools import partial
 import structlog
 import trio
 
+from coterie.cluster.incidents import find_incidents
 from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
 from coterie.features.monitoring.notifications.alerts import AlertTracker
 from coterie.features.monitoring.notifications.delivery import send_notification
@@ -74,7 +75,12 @@ class NotificationService:
             send=partial(send_notification, target),
             get_names=self._get_names,
             started_ms=unix_ms(),
-            alerts=AlertTracker(partial(find_alerts, self._node), target.scope.repositories),
+            alerts=AlertTracker(
+                partial(find_alerts, self._node),
+                target.scope.repositories,
+                partial(find_incidents, node),
+                lambda member: node.members.may(member, "server"),
+            ),
         )
 
     def _get_names(self) -> tuple[str, str]:

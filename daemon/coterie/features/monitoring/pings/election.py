@@ -44,11 +44,13 @@ class PingElection:
     def is_elected(self, fingerprint: str, ran_by: PeerId | None = None) -> bool:
         """Return whether this member should send the ping.
 
-        The candidates are the online members with this URL. `ran_by` wins if it is a candidate; otherwise the lowest
-        peer ID wins.
+        The candidates are the online members with this URL. `ran_by` wins if it is a candidate; otherwise the fit
+        member with the lowest peer ID wins.
         """
         node = self.node
         keys = (key.partition("/") for key in node.coterie.get_notes(PINGS_TOPIC))
         candidates = [PeerId(peer) for key_fingerprint, _, peer in keys if key_fingerprint == fingerprint]
         online = [peer for peer in candidates if node.members.is_online(peer)]
-        return (ran_by if ran_by in online else min(online, default=node.me)) == node.me
+        if ran_by in online:
+            return ran_by == node.me
+        return not online or node.capacity.fitness.elect(sorted(online)) == node.me

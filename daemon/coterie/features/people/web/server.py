@@ -23,6 +23,7 @@ from coterie.features.dashboard.guard import API_HEADERS, API_PREFIX, ON_AUTHENT
 from coterie.features.dashboard.pages import CACHE_IMMUTABLE, SESSION_PATH, build_file_response
 from coterie.features.people.web import routes
 from coterie.features.people.web.badges import CACHE_S, Badges
+from coterie.features.people.web.dead_link import build_dead_link_page
 from coterie.features.people.web.forge_usage import ACTIONS_PER_S
 from coterie.features.people.web.limits import Budget
 from coterie.features.people.web.sign_in import SignIn
@@ -133,8 +134,11 @@ class WebServer:
 
         # A link must name the whole ID, because a revocation does not cover a prefix or the numeric ID.
         found = self._backend.replica.runs.get(RunId(run))
-        if request.method not in ("GET", "HEAD") or await authenticate() is None:
+        if request.method not in ("GET", "HEAD"):
             raise NotFound(_INVALID_LINK)
+        if await authenticate() is None:
+            await self._serve_dead_link(request, run, send)
+            return
         if _is_data(rest):
             await self._serve_data(api, Request({**request.scope, "path": rest}, request.receive), authenticate, send)
             return
@@ -154,6 +158,16 @@ class WebServer:
             await RedirectResponse(target, HTTPStatus.SEE_OTHER)(request.scope, request.receive, send)
         else:
             await self._serve_index(request, send)
+
+    async def _serve_dead_link(self, request: Request, run: str, send: Send) -> None:
+        """A person who is signed in needs no link. The run's own page checks their access."""
+        if "text/html" not in request.headers.get("accept", ""):
+            raise NotFound(_INVALID_LINK)
+        if await self._find_person(request):
+            await RedirectResponse(f"/runs/{run}", HTTPStatus.SEE_OTHER)(request.scope, request.receive, send)
+        else:
+            page = build_dead_link_page(run, has_sign_in=self._sign_in is not None)
+            await page(request.scope, request.receive, with_headers(send, PAGE_HEADERS))
 
     async def _serve_badge(self, request: Request, badge: re.Match[str], send: Send) -> None:
         repository, branch = badge["repository"], request.query_params.get("branch", "")

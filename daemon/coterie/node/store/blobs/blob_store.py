@@ -75,6 +75,11 @@ class BlobStore(FileBlobs):
                 self._used_ms[cid] = unix_ms()
             return is_compressed
 
+    def backdate(self, cid: Cid, used_ms: int) -> None:
+        """Give a blob that has just been received the age that it has on another machine."""
+        with translate_disk_errors(self._directory):
+            os.utime(self._get_blob_path(cid), ns=(used_ms * _NS_PER_MS,) * 2)
+
     def verify_sync(self, cid: Cid) -> bool:
         """Return whether an intact copy of the blob is stored. Delete any damaged copy that would be read instead."""
         return self._verify_file(cid) or self._verify_compressed(cid)

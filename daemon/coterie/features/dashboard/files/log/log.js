@@ -12,15 +12,17 @@ import { useLog } from "./source.js";
 import { Step } from "./step.js";
 import { stripJobPrefix, toPlainText } from "./text.js";
 
-const FINAL_STATUSES = ["success", "failure", "cancelled", "skipped"];
+export const FINAL_STATUSES = ["success", "failure", "cancelled", "skipped"];
 const COPIED_CHARS_MAX = 5_000_000;
 
 /** `job` is a job from coterie.run/1. `steps` holds its step records, which exist once the job has finished. */
-export function Log({ run, job, steps }) {
+export function Log({ run, job, steps, getPeerName }) {
   // A job's `attempt` does not count one that was lost or released. A run link has no `attempts`.
-  const latest = job.attempt || job.attempts?.findLast((attempt) => attempt.superseded)?.attempt;
+  const last = job.attempts?.findLast((attempt) => attempt.superseded);
+  const latest = job.attempt || last?.attempt;
   if (!latest) return html`<${NoLog} job=${job} error=${null} />`;
-  return html`${job.attempt ? null : html`<p class="quiet-text">The job last ran as attempt ${latest}, which does not count.</p>`}
+  const outcome = last?.status === "lost" ? "was interrupted" : "last ran";
+  return html`${job.attempt ? null : html`<p class="notice">The job ${outcome} on ${getPeerName(last.peer)}, in attempt ${latest}${job.reason ? `: ${job.reason}` : "."}</p>`}
     <${JobLog} run=${run} job=${job} steps=${steps} latest=${latest} />`;
 }
 

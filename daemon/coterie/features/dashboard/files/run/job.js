@@ -8,7 +8,7 @@ import { Annotations } from "./annotations.js";
 import { buildShortNames, getFullName } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
 import { Paused, Waiting } from "./waiting.js";
-import { Log } from "../log/log.js";
+import { FINAL_STATUSES, Log } from "../log/log.js";
 import { RerunButton } from "../actions.js";
 
 const NO_STEPS = [];
@@ -32,11 +32,11 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
     <div class="job-page ${run.jobs.length > 1 ? "" : "alone"}">
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
       <div class="content">
-        ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} row=${row} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+        ${FINAL_STATUSES.includes(job.status) || job.status === "running" ? null : html`<${WaitExplanation} run=${run} row=${row} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
         ${job.approvers.length ? html`<${PendingDeployments} run=${run} />` : null}
         <${Paused} jobs=${[job]} />
         <${Annotations} run=${run} jobs=${[[job.id, records]]} />
-        <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} />
+        <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} getPeerName=${getPeerName} />
       </div>
     </div>`;
 }

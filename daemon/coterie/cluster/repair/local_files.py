@@ -1,0 +1,107 @@
+"""The files on this machine that need a second copy, and the space that it has for those of others."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from math import inf
+from pathlib import Path
+from typing import Annotated, Protocol
+
+import trio
+from pydantic import AfterValidator, Field
+
+from coterie.cluster.retention.eviction import DAY_MS
+from coterie.cluster.retention.inventory import Inventory
+from coterie.node.store.blobs.blob_store import BlobStore
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.system.disk import FIT_ABOVE_RESERVES, measure_headroom
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted
+from coterie_protocols.identity import PeerId
+
+BlobCid = Annotated[Cid, AfterValidator(blob_cid_from_text_untrusted)]
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A blob, its size on its holder's disk, and its last use. One that `is_required` is exempt from retention."""
+
+    cid: BlobCid
+    size: Annotated[int, Field(ge=0)]
+    used_ms: Annotated[int, Field(ge=0)]
+    is_required: bool = False
+
+
+@dataclass(slots=True)
+class Allowance:
+    """What a machine's `keep` setting leaves for copies."""
+
+    oldest_ms: float = -inf
+    size: float = inf
+
+    def take(self, file: File) -> bool:
+        """Return whether the machine would retain a file, and if so, deduct its size."""
+        if file.is_required:
+            return True
+        if file.used_ms < self.oldest_ms or file.size > self.size:
+            return False
+        self.size -= file.size
+        return True
+
+
+class LocalFiles(Protocol):
+    """The blob store, as repair sees it. All methods may raise UserError."""
+
+    async def list_files(self) -> list[File]:
+        """Return the stored files that should have two copies."""
+        ...
+
+    async def select_stored(self, cids: Iterable[Cid]) -> set[Cid]: ...
+
+    async def measure_allowance(self) -> Allowance: ...
+
+    async def fetch(self, file: File, holder: PeerId) -> bool:
+        """Store a copy at the expense of its holder's quota. Return False if this machine declines it."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class DiskFiles:
+    """Implements `LocalFiles`."""
+
+    inventory: Inventory
+    blobs: BlobStore
+    fetcher: BlobFetcher
+    data_dir: Path
+
+    async def list_files(self) -> list[File]:
+        listing = await self.inventory.scan()
+        oldest_ms = self.compute_oldest_ms()
+        references = self.inventory.replica.coterie.references
+        files = (File(blob.cid, blob.bytes, blob.used_ms, blob.cid in listing.required) for blob in listing.stored)
+        return [file for file in files if file.is_required or (file.used_ms >= oldest_ms and references(file.cid))]
+
+    def compute_oldest_ms(self) -> float:
+        """Return the time before which files have expired on this machine."""
+        days = self.inventory.compute_limits(()).days
+        return -inf if days is None else unix_ms() - days * DAY_MS
+
+    async def select_stored(self, cids: Iterable[Cid]) -> set[Cid]:
+        return await trio.to_thread.run_sync(lambda: set(filter(self.blobs.has, cids)))
+
+    async def measure_allowance(self) -> Allowance:
+        evictable = (await self.inventory.scan()).evictable
+        bytes_max = self.inventory.compute_blob_limits(evictable).bytes_max
+        if bytes_max is None:
+            return Allowance(self.compute_oldest_ms())
+        return Allowance(self.compute_oldest_ms(), bytes_max - sum(blob.bytes for blob in evictable))
+
+    async def fetch(self, file: File, holder: PeerId) -> bool:
+        if self.blobs.has(file.cid):
+            return True
+        if self.blobs.get_removal(file.cid) is not None:
+            return False
+        if file.size > measure_headroom(self.data_dir, FIT_ABOVE_RESERVES):
+            return False
+        await self.fetcher.require((file.cid,), (holder,), member=holder)
+        self.blobs.backdate(file.cid, min(file.used_ms, unix_ms()))
+        return True
