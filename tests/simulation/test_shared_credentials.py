@@ -75,7 +75,7 @@ class Team:
         for event in self.swarm.checkers.events.values():
             assert not any(token.encode() in event.data for token in self.allowed)
             for op in event.ops:
-                if isinstance(op, Note) and "/servers/" in op.topic and not op.topic.endswith("/index"):
+                if isinstance(op, Note) and "/servers/" in op.topic and not op.topic.endswith(("/index", "/readers")):
                     text = "".join(op.entries[key] for key in sorted(op.entries))
                     if text and (record := json.loads(text))["kind"] == "secret":
                         opened |= self._open(record["content"], record["digest"])

@@ -24,6 +24,8 @@ SECRETS = (ReadableSecretView("DEPLOY_KEY", "prod", ("alpha",)), ReadableSecretV
 class FakeMembership:
     """Records all calls. `can_invite` is whether a new admin may invite other peers."""
 
+    departures = None
+
     def __init__(self) -> None:
         self.calls: list[tuple[object, ...]] = []
         self.can_invite = self.draining = False
@@ -45,7 +47,7 @@ class FakeMembership:
         removal = await self.remove(name, since, reason)
         return ReplacementView("coterie2Word", "2026-12-30T00:00:00Z", removal, roles if "vouch" in roles else ())
 
-    async def set_roles(self, name: str, roles: tuple[str, ...]) -> RolesView:
+    async def set_roles(self, name: str, roles: tuple[str, ...], change: str = "replace") -> RolesView:
         self._require_member(name)
         self.calls.append(("role", name, roles))
         self.roles[name] = tuple(sorted(roles))

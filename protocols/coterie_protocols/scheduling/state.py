@@ -5,7 +5,7 @@ evaluated lazily against the current authority, so a late membership change need
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, assert_never
 
@@ -381,15 +381,15 @@ class State:
         """Return the authority that would result if this event were applied too."""
         return resolve_authority([*self._authority_ops, *((event, op) for op in ops)], self._clock)
 
-    def get_invitees(self, member: PeerId) -> frozenset[bytes]:
-        """Return the truncated hashes of the entries of the current members that `member` invited."""
+    def get_invitees(self, member: PeerId, peers: Container[PeerId]) -> frozenset[bytes]:
+        """Return the truncated hashes of the entries of those `peers` that `member` invited."""
         authority = self.authority
         return frozenset(
             get_entry_prefix(header.cid)
             for header, op in self._authority_ops
             if isinstance(op, Join)
             and authority.get_key_owner(op.certificate.issuer) == member
-            and header.author in authority.members
+            and header.author in peers
         )
 
     def _apply_op(self, header: Header, index: int, op: Op) -> set[Touched]:

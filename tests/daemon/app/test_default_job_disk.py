@@ -48,7 +48,7 @@ async def test_the_announced_limit_follows_the_free_space(
         await sender.send(measured)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(MachineMonitor(deliver, MemoryStore()).run, Settings(data_dir=tmp_path))
+        nursery.start_soon(MachineMonitor(deliver, MemoryStore(), tmp_path).run, Settings(data_dir=tmp_path))
         await receiver.receive()
         assert (await receiver.receive()).machine.per_job.disk == 20 * MIB
         nursery.cancel_scope.cancel()

@@ -192,7 +192,7 @@ async def test_a_deployment_whose_machine_was_lost_is_listed_as_interrupted(hist
     assert live.interrupted.machine
     assert f"was interrupted on {live.interrupted.machine}" in warning
     assert ["may be incomplete" in line for line in lines] == [True, True, False]
-    [detail] = (await history.overview.list_repository_details([], ["a/b"])).repositories
+    [detail] = (await history.overview.list_details([], ["a/b"])).repositories
     assert detail.interrupted == {"live": live.interrupted.machine}
 
 

@@ -132,6 +132,29 @@ def test_invitees_stay_when_an_admin_leaves() -> None:
     assert {key(number).peer_id for number in (FOUNDER, ANNA, CARL, DORA)} == set(stage.replica.state.members)
 
 
+def test_the_history_of_removed_invitees_stays_when_an_admin_leaves() -> None:
+    pen = build_coterie()
+    pen.join(DORA, issuer=BEN)
+    written = pen.write(DORA)
+    stage = ReplicaHarness(pen, BEN)
+    stage.connect(ANNA)
+    remove(stage, DORA)
+    remove(stage, BEN)
+    assert stage.replica.state.authority.had_role(written.header, "submit")
+    assert key(DORA).peer_id not in stage.replica.state.members
+
+
+def test_voiding_an_admins_events_does_not_bring_back_an_invitee_that_they_removed() -> None:
+    pen = build_coterie()
+    theft = pen.write(BEN)
+    pen.join(DORA, issuer=BEN)
+    remove(ReplicaHarness(pen, BEN), DORA)
+    stage = ReplicaHarness(pen, FOUNDER)
+    assert key(DORA).peer_id in stage.replica.state.authority.former
+    assert answer(stage.handle(RemovalRequested(1, key(BEN).peer_id, since=theft.cid, reason=""))) is None
+    assert key(DORA).peer_id not in stage.replica.state.members
+
+
 def test_role_changes_and_successor() -> None:
     pen = build_coterie()
     stage = ReplicaHarness(pen, ANNA)
@@ -141,7 +164,7 @@ def test_role_changes_and_successor() -> None:
     assert answer(stage.handle(SuccessorChosen(3, key(BEN).peer_id))) is None
     rejection = answer(stage.handle(SuccessorChosen(4, key(CARL).peer_id)))
     assert isinstance(rejection, UserError)
-    assert rejection.hint.endswith("coterie peer role 'peer 4' admin submit")
+    assert rejection.hint.endswith("coterie peer role 'peer 4' --add admin")
     assert isinstance(answer(stage.handle(RoleChangeRequested(5, key(ANNA).peer_id, frozenset(("work",))))), UserError)
     assert [type(op) for event in pen.events[-3:] for op in event.ops] == [SetRoles, SetRoles, SetSuccessor]
 

@@ -203,8 +203,9 @@ def heir(socket: Path | None, as_json: bool, name: str) -> None:
 @_reason_option
 @yes_option
 def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
-    """Copy the files that only this machine has, for at most ten minutes, and remove it from the coterie.
+    """Remove this machine from the coterie.
 
+    It first copies the files that no other machine has, for at most ten minutes.
     Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
     Prints the secrets and the shared credentials to rotate.
     """

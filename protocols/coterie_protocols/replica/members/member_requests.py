@@ -105,7 +105,7 @@ class MemberRequests:
             return SetSuccessor(member)
         if isinstance(request, RemovalRequested):
             last = self._find_last_effective_event(member, request.since)
-            keep = self._get_invitees(member)
+            keep = self._get_invitees(member, request.since)
             seq, cid = (0, None) if last is None else (last.seq, last.cid)
             return Remove(member, seq, cid, request.reason, keep, retroactive=request.since is not None)
         return self.build_role_op(member, request.roles)
@@ -157,14 +157,33 @@ class MemberRequests:
             raise NotFound(f"{since} is not an event of {self.get_name(member)}", "see: coterie clock --json")
         return None if event.prev is None else Tip(event.seq - 1, event.prev)
 
-    def _get_invitees(self, member: PeerId) -> frozenset[bytes]:
-        invitees = self.state.get_invitees(member)
+    def _get_invitees(self, member: PeerId, since: Cid | None = None) -> frozenset[bytes]:
+        """Return the entries that stay valid when a member's invitations are revoked.
+
+        A former member needs its entry too, or the runs, notes and invitations that it wrote would lose their effect.
+        """
+        invitees = self.state.get_invitees(member, self.state.members)
         if len(invitees) > RETAINED_ENTRIES_MAX:
             raise UserError(
                 f"the machine invited {len(invitees)} others, but a removal can retain at most {RETAINED_ENTRIES_MAX}",
                 "remove some of them first",
             )
+        for peer in self._list_former_members(since):
+            extended = invitees | self.state.get_invitees(member, (peer,))
+            if len(extended) > RETAINED_ENTRIES_MAX:
+                break
+            invitees = extended
         return invitees
+
+    def _list_former_members(self, since: Cid | None) -> list[PeerId]:
+        """Return them newest first. Omit those removed from `since` on, who could return if that removal is voided."""
+        first_void = None if since is None else self.clock.header(since)
+        removed_at: dict[PeerId, int] = {}
+        for peer, former in self.state.authority.former.items():
+            removal = self.clock.header(former.event)
+            if removal is not None and (first_void is None or removal.lamport < first_void.lamport):
+                removed_at[peer] = removal.lamport
+        return sorted(removed_at, key=lambda peer: (removed_at[peer], peer), reverse=True)
 
     def _require_effect(self, op: AdminOp) -> None:
         """Raise UserError if the op would have no effect.

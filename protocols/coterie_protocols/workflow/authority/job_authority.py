@@ -90,8 +90,8 @@ class JobAuthority:
 
     @property
     def gets_identity_tokens(self) -> bool:
-        """Whether the trigger allows OpenID Connect tokens."""
-        return self.gets_credentials and self.is_fetched
+        """Whether the trigger allows OpenID Connect tokens. They name the owner, so a new one needs no confirmation."""
+        return self.is_trusted and self.is_fetched and not self.is_shadow
 
     def allows_secrets(self, scope: str) -> bool:
         """Return whether the run can read the shared secrets of an environment, of "" or of DEPENDABOT_SCOPE."""

@@ -27,7 +27,7 @@ from protocols.builders import EventBuilder, key
 from support.assembly import get_all_routes
 from support.cli_runner import Cli
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
-from support.web_harness import APP, HIDDEN, WebHarness, fake_oauth_forge
+from support.web_harness import APP, HIDDEN, WebHarness, fake_oauth_forge  # noqa: F401
 
 URL = "https://ci.example.org/coterie"
 
@@ -292,8 +292,7 @@ async def test_a_huge_download_locks_nobody_out(mock_clock: MockClock) -> None:
         budget.admit(client)
 
 
-async def test_a_dead_link_leads_to_sign_in_and_then_to_the_run(tmp_path: Path, monkeypatch) -> None:
-    fake_oauth_forge(monkeypatch)
+async def test_a_dead_link_leads_to_sign_in_and_then_to_the_run(tmp_path: Path) -> None:
     async with WebHarness(tmp_path).start() as web:
         run = await web.push()
         url = web.links.get_url(run)

@@ -6,7 +6,7 @@ import pytest
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import RULES_V2, RULES_V3, TASKS_MAX, Status, TaskSpec
-from coterie_protocols.clock.submission import RULES_V2, RULES_V4, RULES_V5
+from coterie_protocols.clock.submission import RULES_V4, RULES_V5
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
 from coterie_protocols.scheduling.tasks.task import ATTEMPTS_EXCUSED_MAX, ATTEMPTS_LOST_MAX, TaskView
