@@ -16,6 +16,7 @@ from coterie.cluster.diagnosis.approvers import (
 from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT, describe_ignored_patterns
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import MemberView
+from coterie.cluster.secrets.protection import is_restrictive
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
@@ -232,10 +233,8 @@ def _group_checks(level: Literal["warn", "fail"], findings: Iterable[tuple[str, 
 
 
 def _list_restricted(environments: Sequence[EnvironmentView]) -> set[str]:
-    """Return the environments whose rules for all repositories keep out some pushes. `--protected` alone does not."""
-    return {
-        item.name for item in environments if not item.repository and (item.branches or item.tags or item.approvers)
-    }
+    """Return the environments whose rules for all repositories keep out some pushes."""
+    return {item.name for item in environments if not item.repository and is_restrictive(item)}
 
 
 def format_restriction_fix(secrets: Sequence[ValueView]) -> str:

@@ -67,9 +67,14 @@ def _describe(secret: ValueView, repository: str, environments: Sequence[Environ
     for is_shared in (True,) if secret.is_shared else (True, False):
         candidates = (rules for rules in applicable if rules.is_shared == is_shared)
         effective = max(candidates, key=lambda rules: rank_scope(rules.repository), default=None)
-        if effective is not None and (effective.branches or effective.tags or effective.approvers):
+        if effective is not None and is_restrictive(effective):
             return SecretProtectionView(secret, repository, "restricted", effective)
     return SecretProtectionView(secret, repository, "open")
+
+
+def is_restrictive(rules: EnvironmentView) -> bool:
+    """Return whether rules keep out some pushes. `--protected` alone does not."""
+    return bool(rules.branches or rules.tags or rules.approvers)
 
 
 def _applies(entry: ValueView | EnvironmentView, scope: str) -> bool:
