@@ -6,6 +6,7 @@ from random import Random
 import pytest
 import trio
 
+from coterie.cluster.incidents import find_incidents
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.forge.reporting.duties import RepositoryDuty
 from coterie_protocols.resources import MachineStatus
@@ -137,5 +138,27 @@ def test_a_machine_that_finds_its_disk_full_returns_the_job_without_blame() -> N
         [claim] = run.get_claims(*run.specs)
         _, (_, release) = machine.peer.node.runs.get_claim_outcome(run, claim)
         assert release.unfit
+
+    swarm.run(scene)
+
+
+def test_servers_and_the_quorum_have_incidents_but_a_laptop_has_none() -> None:
+    faults = (Crash("laptop", 40.0, 500.0), Crash("a", 100.0, 200.0), Crash("b", 160.0, 140.0))
+    swarm = Swarm(SwarmSettings(seed=0), list(map(Member, ("founder", "a", "b", "laptop"))), faults)
+
+    async def scene(swarm: Swarm) -> None:
+        await swarm.until(10)
+        founder = swarm.machines["founder"].peer
+        for name in ("founder", "a", "b"):
+            await founder.set_roles(swarm.machines[name].peer_id, frozenset({"server"}))
+        expected = {
+            99: set(),
+            159: {"a is down"},
+            299: {"a is down", "b is down", "there is no quorum without a and b"},
+            380: set(),
+        }
+        for at_s, titles in expected.items():
+            await swarm.until(at_s)
+            assert {incident.title for incident in find_incidents(founder.node)} == titles
 
     swarm.run(scene)

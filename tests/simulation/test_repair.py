@@ -35,6 +35,9 @@ class MachineFiles:
         self.calls["list"] += 1
         return [File(cid, 1, 0) for cid in self.machine.files.list_cids()]
 
+    async def list_uploads(self):
+        return []
+
     async def select_stored(self, cids):
         self.calls["compare"] += 1
         return set(filter(self.machine.files.has, cids))

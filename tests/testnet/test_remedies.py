@@ -40,7 +40,8 @@ def test_a_revoked_token_and_a_lost_founder(tmp_path) -> None:
         checks = office.run_command("doctor").stdout
         assert checks.count(": 401") == 1, checks
         (tmp_path / "token").write_text(gitea.tokens[ADMIN])
-        run_in_shell(office, listing.find("coterie repository add").replace("FILE", str(tmp_path / "token")))
+        remedy = listing.find("coterie repository add").replace("FILE", str(tmp_path / "token"))
+        assert ": 401" not in run_in_shell(office, remedy)
         until(lambda: list_problems(spare), lambda problems: problems == [[], []], WAIT_S_MAX)
 
         run(office, "config", "set", "--shared", "webhook_secret", "a shared secret of some length")
@@ -61,7 +62,7 @@ def test_a_revoked_token_and_a_lost_founder(tmp_path) -> None:
         team.wait_for_run(team.push({".github/workflows/ci.yml": DEPLOY}))
 
 
-def test_a_rollback_while_the_forge_is_down_and_a_change_of_roles(tmp_path) -> None:
+def test_a_rollback_while_the_forge_is_down_and_a_retirement(tmp_path) -> None:
     def approve(run_id: str) -> None:
         office.wait_for_run(run_id, lambda document: any(job["approvers"] for job in document["jobs"]), WAIT_S_MAX)
         run(office, "approve", run_id)
@@ -94,3 +95,10 @@ def test_a_rollback_while_the_forge_is_down_and_a_change_of_roles(tmp_path) -> N
         assert "it has lost server, vouch" in demotion.text
         run_in_shell(office, demotion.find("coterie peer role"))
         assert "roles submit, vouch, work" in run(office, "peer", "role", "spare", "--remove", "server").text
+
+        (tmp_path / "model").write_text("weights")
+        cid = spare.run_command("blob", "put", tmp_path / "model").stdout.strip()
+        run(office, "peer", "remove", "spare", "--hand-over", "--yes")
+        spare.stop()
+        assert office.run_command("blob", "get", cid).stdout == "weights"
+        assert "uploaded blobs" in run(office, "disk").text

@@ -95,7 +95,7 @@ def test_replacing_every_server_loses_nothing(tmp_path, hook) -> None:  # noqa: 
         team.admin = office
 
         push()
-        assert "no log, artifact or source tree was lost" in run(office, "peer", "remove", "third", "--yes").text
+        assert "no finished job has lost" in run(office, "peer", "remove", "third", "--yes").text
         fourth = team.add_server("fourth")
         wait_for_result()
         team.wait_for_voters("office", "second", "fourth")

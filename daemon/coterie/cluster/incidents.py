@@ -38,7 +38,7 @@ def check_machines(replica: ReplicaQueries) -> Iterator[CheckView]:
     """Report the servers that are down, and the faults of all machines. Other checks cover drains and the quorum."""
     for member in replica.members:
         incident = _inspect(replica, member)
-        if incident is None:
+        if incident is None or member in replica.finality.missing_voters:
             continue
         if incident.kind == "fault" or (incident.kind == "down" and replica.members.may(member, "server")):
             yield CheckView("availability", "warn", f"{incident.title}; {incident.consequence}", incident.remedy)
@@ -53,7 +53,7 @@ def _inspect(replica: ReplicaQueries, member: PeerId) -> Incident | None:
     consequence = _describe_consequence(replica, member)
     if not is_online:
         remedy = f"start it; if it is lost, run on an admin's machine: coterie peer replace {shlex.quote(name)}"
-        if replica.members.may(member, "admin"):
+        if replica.members.may(member, "admin") or replica.finality.missing_voters:
             remedy = "start it; if it is lost, run: coterie recovery status"
         return Incident("down", member, f"{name} is down", consequence, remedy)
     if fault := fitness.get_fault(member):

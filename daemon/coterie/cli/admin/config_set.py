@@ -100,6 +100,8 @@ def _report_effect(path: Path, name: str) -> None:
     setting = name.partition(".")[0]
     if (variable := ENVIRONMENT_PREFIX + setting.upper()) in os.environ:
         print_message(f"warning: the environment variable {variable} overrides this setting")
+    if setting == "labels":
+        print_message("a machine also keeps the labels that it had when it joined; see: coterie status")
     client = get_client(None)
     client.on_warning = lambda _: None  # the messages below are more specific
     try:

@@ -204,7 +204,9 @@ def _print_usage(disk: DiskDocument) -> None:
     print_table(["category", "size", "files", "limit"], rows)
     _print_workflow_sizes(disk["workflows"])
     if single := disk.get("single_copies"):
-        print_text(f"only one copy, on this machine: {format_files(single) if single['files'] else 'nothing'}")
+        print_text(
+            f"files of runs with only one copy, on this machine: {format_files(single) if single['files'] else 'none'}"
+        )
     if disk["kept_runs"]:
         print_text(f"pinned runs: {', '.join(map(shorten_run_id, disk['kept_runs']))}")
     if disk["found_bytes"]:

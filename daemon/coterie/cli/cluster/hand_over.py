@@ -30,9 +30,11 @@ def hand_over(client: "Client", name: str = "") -> str:
     if remaining is None:
         return f"{machine} could not compare its files with the others'; its daemon's log has the reason"
     if not remaining["files"]:
-        print_message(f"other machines have all logs, artifacts and source trees of {machine}")
+        print_message(f"other machines have all uploads of {machine}, and the files of its finished jobs")
         return ""
-    cause = "the others are offline, unfit, older, or do not keep them" if progress["is_finished"] else "time ran out"
+    if not progress["is_finished"]:
+        return f"the time ran out before {format_files(remaining)} of {machine} were copied"
+    cause = "each is offline, unfit or older, or its `keep` or `policy.limits.disk` does not allow them"
     return f"no other machine took {format_files(remaining)} of {machine}: {cause}"
 
 
@@ -44,7 +46,7 @@ def print_lost_files(lost: "LostFilesDocument | None") -> None:
     if lost is None:
         return
     if not lost["files"]:
-        print_message("no log, artifact or source tree was lost")
+        print_message("no finished job has lost its log, artifacts or source tree")
         return
     counts = [format_count(count, kind.removesuffix("s")) for kind, count in sorted(lost["files"].items())]
     print_message(f"warning: no remaining machine is known to have {format_names(counts)}")

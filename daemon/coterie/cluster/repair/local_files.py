@@ -29,6 +29,8 @@ class File:
     size: Annotated[int, Field(ge=0)]
     used_ms: Annotated[int, Field(ge=0)]
     is_required: bool = False
+    is_upload: bool = False
+    """Whether it comes from `coterie blob put`. Its receiver then keeps it until a user removes it."""
 
 
 @dataclass(slots=True)
@@ -53,6 +55,10 @@ class LocalFiles(Protocol):
 
     async def list_files(self) -> list[File]:
         """Return the stored files that should have two copies."""
+        ...
+
+    async def list_uploads(self) -> list[File]:
+        """Return the files that this machine's owner has stored. They are copied only when it departs."""
         ...
 
     async def select_stored(self, cids: Iterable[Cid]) -> set[Cid]: ...
@@ -80,6 +86,11 @@ class DiskFiles:
         files = (File(blob.cid, blob.bytes, blob.used_ms, blob.cid in listing.required) for blob in listing.stored)
         return [file for file in files if file.is_required or (file.used_ms >= oldest_ms and references(file.cid))]
 
+    async def list_uploads(self) -> list[File]:
+        pinned = self.blobs.get_pinned()
+        uploads = (blob for blob in (await self.inventory.scan()).stored if blob.cid in pinned)
+        return [File(blob.cid, blob.bytes, blob.used_ms, is_required=True, is_upload=True) for blob in uploads]
+
     def compute_oldest_ms(self) -> float:
         """Return the time before which files have expired on this machine."""
         days = self.inventory.compute_limits(()).days
@@ -96,8 +107,13 @@ class DiskFiles:
         return Allowance(self.compute_oldest_ms(), bytes_max - sum(blob.bytes for blob in evictable))
 
     async def fetch(self, file: File, holder: PeerId) -> bool:
-        if self.blobs.has(file.cid):
-            return True
+        is_stored = self.blobs.has(file.cid) or await self._download(file, holder)
+        if is_stored and file.is_upload:
+            self.fetcher.quotas.charge_blob(self.blobs, file.cid, holder)
+            self.blobs.pin([file.cid])
+        return is_stored
+
+    async def _download(self, file: File, holder: PeerId) -> bool:
         if self.blobs.get_removal(file.cid) is not None:
             return False
         if file.size > measure_headroom(self.data_dir, FIT_ABOVE_RESERVES):

@@ -153,7 +153,10 @@ class Repairer:
     async def _repair(self, *, is_urgent: bool) -> None:
         if is_urgent:
             self._holders.clear()
-        single = self._single = await self._find_single()
+        single = await self._find_single()
+        if is_urgent:  # a copy that another machine happens to have would expire
+            single |= {file.cid: file for file in await self._files.list_uploads()}
+        self._single = single
         count = len(single)
 
         def record_copy(holder: PeerId, cid: Cid) -> None:

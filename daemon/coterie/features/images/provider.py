@@ -58,6 +58,7 @@ class ImageProvider:
     async def run(self) -> None:
         """Follow the clock until cancelled."""
         settled = None
+        had_fault = False
         with self._node.changes.watch() as changes:
             while True:
                 record = read_image_record(self._node.coterie.get_notes(IMAGES_TOPIC))
@@ -66,6 +67,10 @@ class ImageProvider:
                     is_first = settled is None or not settled[0].images
                     self._track_runs((run.id for run in self._node.runs.all) if is_first else changed)
                 state = record, set[str]().union(*self._runs.values()), self._node.local.may("work"), self._pinned
+                has_fault = bool(self._node.capacity.fitness.get_fault(self._node.me))
+                if had_fault and not has_fault:  # there is space for the images now
+                    self._retry_at = dict.fromkeys(self._retry_at, 0.0)
+                had_fault = has_fault
                 is_due = min(self._retry_at.values(), default=float("inf")) <= trio.current_time()
                 if self._withdraw_lost() or state != settled or is_due:
                     async with self._lock:
@@ -185,8 +190,19 @@ class ImageProvider:
         self._ready[id_] = name
 
     async def _prepare(self, id_: str, variant: Variant, name: str, subordinate: tuple[int, ...]) -> None:
-        if not self._store.has(name):
-            await self._unpack(id_, variant, name, subordinate)
+        if self._store.has(name):
+            try:
+                await self._probe(name)
+            except UserError as error:
+                if id_ in self.problems or not await trio.to_thread.run_sync(self._store.remove, name):
+                    raise  # unpacking it has not helped before, or a job uses it
+                log.warning("an unpacked image does not start; unpacking it again", reason=error.message)
+            else:
+                return
+        await self._unpack(id_, variant, name, subordinate)
+        await self._probe(name)
+
+    async def _probe(self, name: str) -> None:
         with self._store.use(name) as image:
             assert image is not None, "images are removed only under the lock"
             await probe_image(self._jobs, image)

@@ -50,6 +50,7 @@ from coterie.forge.sync.refresher import WorkflowRefresher
 from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.shared_repositories import SharedRepositories
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
+from coterie.formats.findings import is_rejected_token
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
@@ -237,6 +238,9 @@ class RepositoryService:
         )
         warnings = await self.audit_added(repository) if self.audit_added else []
         view = self._build_view(repository, self._registry.list_files())
+        if token and is_shared:  # the other servers have not tried the new token yet
+            problems = tuple(problem for problem in view.problems if not is_rejected_token(problem))
+            view = replace(view, problem=next(iter(problems), ""), problems=problems)
         return replace(view, warnings=(*view.warnings, *warnings), notes=tuple(notes))
 
     async def add_pattern(

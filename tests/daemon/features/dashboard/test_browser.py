@@ -1,5 +1,6 @@
 """Tests the dashboard in a real browser: login, rendering and isolation from other origins."""
 
+import re
 import threading
 from collections.abc import Callable, Generator
 from dataclasses import replace
@@ -92,6 +93,23 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
 
 
+def test_an_interrupted_deployment_is_not_shown_as_waiting(chromium: Browser, tmp_path: Path) -> None:
+    lost = AttemptView(1, peer=PEER, status="lost", reason="", started_at=T0, ended_at=None, superseded=True)
+    job = replace(make_job_view("build", "failure", attempt=0, attempts=(lost,)), started_at=None, ended_at=None)
+    daemon = FakeDaemon()
+    daemon.run_views = {RUN: make_run_view(RUN, "failure", (job,))}
+    daemon.job_logs = {"build": b"2026-01-01T00:00:00.000Z its last words\n"}
+    script = """
+        await page.waitForFunction(() => !location.hash);
+        await page.goto(new URL(argument, page.url()).href);
+        await page.getByText("was interrupted on").waitFor();
+        return page.evaluate(() => document.querySelector("main").innerText);
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        text = chromium.visit(address(), script, f"/runs/{RUN}/jobs/build")
+    assert "Waiting to start" not in text
+
+
 def test_a_job_that_waits_again_shows_the_log_of_its_lost_attempt(chromium: Browser, tmp_path: Path) -> None:
     lost = partial(AttemptView, peer=PEER, status="lost", reason="", started_at=T0, ended_at=None, superseded=True)
     daemon, job = FakeDaemon(), make_job_view("build", "queued", attempt=0, attempts=(lost(1), lost(2)))
@@ -111,7 +129,7 @@ def test_a_job_that_waits_again_shows_the_log_of_its_lost_attempt(chromium: Brow
     with serve_dashboard(daemon, tmp_path) as address:
         text, download, options, spinners = chromium.visit(address(), script, f"/runs/{RUN}/jobs/build")
     assert "last words" in text
-    assert "attempt 2, which does not count" in text
+    assert re.search(r"was interrupted on \S+, in attempt 2", text)
     assert "attempt=2" in download
     assert (options, spinners) == (2, 0)
 

@@ -19,7 +19,7 @@ from coterie.features.people.web.sessions import PersonSessions
 from coterie.forge.events.reasons import ReasonRecord, publish_record
 from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
-from protocols.builders import EventBuilder, key
+from protocols.builders import EventBuilder, cancel, claim, key, run_of
 from support.browser import Browser
 from support.organization_history import Organization
 from support.web_harness import ADA, FORGE, WebHarness, fake_oauth_forge  # noqa: F401
@@ -307,3 +307,21 @@ async def test_history_follows_a_rename_and_not_the_name(team: Team) -> None:
     assert rows[team.shop.name].results == ("success", "success", "failure")
     assert rows[team.hidden.name].results == ()
     assert rows[f"{team.hidden.name} (former)"].results
+
+
+@pytest.mark.system
+async def test_an_interrupted_deployment_is_shown_wherever_the_version_is(team: Team, chromium: Browser) -> None:
+    organization = team.organization
+    organization.push(team.shop, "success", environment="production")
+    run = run_of(organization._write(*organization.events[-3].ops))
+    organization._write(claim(run, "deploy"))
+    organization._write(cancel(run))
+    team.ask_for_approval()
+    script = """
+        await page.getByText("production: interrupted on").waitFor();
+        await page.getByText("so the environment may be partly changed").waitFor();
+        await page.locator("a.deployed").click();
+        return page.locator("article .notice").innerText();
+    """
+    async with team.serve(chromium) as (_, visit):
+        assert "was interrupted on" in await visit(script)

@@ -85,7 +85,12 @@ class JobImageStore:
         return sum(description[2] for description in descriptions if description)
 
     def has(self, name: str) -> bool:
-        return self._read_description(name) is not None and (self.directory / name / "root").is_dir()
+        """Return whether an image is unpacked, and still has its top-level entries."""
+        try:
+            description = json.loads((self.directory / name / _DESCRIPTION).read_bytes())
+            return set(os.listdir(self.directory / name / "root")).issuperset(description.get("entries", ()))
+        except FileNotFoundError:
+            return False
 
     def _read_description(self, name: str) -> tuple[str, dict[str, str], int] | None:
         try:
@@ -135,7 +140,7 @@ class JobImageStore:
             process = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
             problem = process.stderr.decode(errors="replace").strip()[-300:] or f"exit code {process.returncode}"
             if process.returncode == 0:
-                description = {"digest": digest, "env": env, "bytes": int(process.stdout)}
+                description = {"digest": digest, "env": env, "bytes": int(process.stdout), "entries": os.listdir(root)}
                 await trio.run_process(("sync", "--file-system", str(root)))  # a crash must not leave empty files
                 with translate_disk_errors(directory):
                     write_file_durably(directory / _DESCRIPTION, json.dumps(description).encode())
@@ -148,9 +153,13 @@ class JobImageStore:
         """Remove the directories that are neither kept nor in use. Return whether none is in use. This call blocks."""
         is_done = True
         for name in {path.parent.name for path in self.directory.glob("*/root")}.difference(kept):
-            with self._lock(name, fcntl.LOCK_EX) as is_locked, translate_disk_errors(self.directory):
-                if is_locked:
-                    (self.directory / name / _DESCRIPTION).unlink(missing_ok=True)
-                    remove_tree(self.directory / name)
-                is_done &= is_locked
+            is_done &= self.remove(name)
         return is_done
+
+    def remove(self, name: str) -> bool:
+        """Remove an image's directory unless it is in use, and return whether it was removed. This call blocks."""
+        with self._lock(name, fcntl.LOCK_EX) as is_locked, translate_disk_errors(self.directory):
+            if is_locked:
+                (self.directory / name / _DESCRIPTION).unlink(missing_ok=True)
+                remove_tree(self.directory / name)
+            return is_locked
