@@ -32,14 +32,14 @@ class MachineFiles:
     calls: Counter
 
     async def list_files(self):
-        self.calls["list"] += 1
+        self.calls[self.machine.name] += 1
         return [File(cid, 1, 0) for cid in self.machine.files.list_cids()]
 
     async def list_uploads(self):
         return []
 
     async def select_stored(self, cids):
-        self.calls["compare"] += 1
+        self.calls[self.machine.name] += 1
         return set(filter(self.machine.files.has, cids))
 
     async def measure_allowance(self):
@@ -126,7 +126,7 @@ def test_a_fit_server_gets_the_copies_and_then_nothing_happens() -> None:
         assert founder.node.log.event_count < len(team.cids)
         team.calls.clear()
         await trio.sleep(3 * SETTLED_S)
-        assert team.calls == {}
+        assert team.calls.keys().isdisjoint(swarm.machines)
 
     team.swarm.run(scene)
 

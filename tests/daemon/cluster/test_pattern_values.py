@@ -291,6 +291,6 @@ async def test_the_list_to_rotate_has_the_current_names_of_repositories(tmp_path
     async with start_admin(tmp_path) as admin:
         await set_secret(admin, True, APP.name, "value")
         await record(admin, replace(APP, name=f"{OWNER}/renamed"))
-        service = MembershipService(admin.harness.peer, None, key(ADMIN), tmp_path, None, None)
+        service = MembershipService(admin.harness.service.peer, None, key(ADMIN), tmp_path, None, None)
         [secret] = service._list_shared_secrets(key(WORKER).peer_id)
     assert secret.of == (f"shared for {OWNER}/renamed",)

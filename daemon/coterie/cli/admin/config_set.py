@@ -123,13 +123,13 @@ def _report_effect(path: Path, name: str) -> None:
 
 
 def _warn_about_shared_value(name: str) -> None:
-    from coterie.client.calls.connection import OptionalRoute
-
-    with OptionalRoute():
-        shared: SharedSettingsDocument = get_client(None).get("/v1/settings/shared")
-        for item in shared["settings"]:
-            is_related = item["name"].partition(".")[0] == name.partition(".")[0]
-            if is_related and item["state"] == "overridden":
-                print_message(
-                    f"warning: the other machines keep the shared {item['name']}; to replace it, add --shared"
-                )
+    client = get_client(None)
+    client.on_warning = lambda _: None
+    try:
+        shared: SharedSettingsDocument = client.get("/v1/settings/shared")
+    except UserError:  # a daemon that is older, or has not joined yet, has no shared settings
+        return
+    for item in shared["settings"]:
+        is_related = item["name"].partition(".")[0] == name.partition(".")[0]
+        if is_related and item["state"] == "overridden":
+            print_message(f"warning: the other machines keep the shared {item['name']}; to replace it, add --shared")

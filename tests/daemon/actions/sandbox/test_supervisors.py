@@ -6,6 +6,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+import trio
 
 from coterie.actions.sandbox.isolation.control_groups import find_control_groups
 from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
@@ -89,6 +90,7 @@ async def test_a_killed_spare_does_not_fail_the_next_job(machine):
         fork_server = psutil.Process(machine.supervisors._fork_server[0])
         until(lambda: list_members(spare), lambda pids: len(pids) >= 3, 30)
         fork_server.children()[0].kill()
-        until(lambda: fork_server.children(), lambda children: not children, 30)
+        with trio.fail_after(30):  # the fork server reports the exit only after it has reaped the process
+            await trio.lowlevel.wait_readable(machine.supervisors._spare.exit_socket)
         group, _ = await machine.run_job()
         assert group != spare

@@ -323,5 +323,6 @@ async def test_an_interrupted_deployment_is_shown_wherever_the_version_is(team: 
         await page.locator("a.deployed").click();
         return page.locator("article .notice").innerText();
     """
-    async with team.serve(chromium) as (_, visit):
+    async with team.serve(chromium, "write") as (web, visit):
+        web.people.list_decidable = AsyncMock(return_value={"deploy (...)": True})
         assert "was interrupted on" in await visit(script)
