@@ -89,7 +89,7 @@ def test_an_older_release_neither_activates_nor_drops_a_patterns_values(
         assert run_coterie("join", token, "--name", "laptop", "--data-dir", laptop.data_dir, home=tmp_path).code == 0
         start(laptop, OLD_PYTHON)
         until(
-            lambda: {item["version"] for item in office.client.members()["members"]}, {"0.4", "0.5"}.__eq__, WAIT_S_MAX
+            lambda: {item["version"] for item in office.client.members()["members"]}, {"0.4", "0.6"}.__eq__, WAIT_S_MAX
         )
         office.run_command("secret", "set", "NEW", "--file", value, "-r", pattern).assert_error(
             2, "laptop would ignore"
