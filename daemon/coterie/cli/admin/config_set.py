@@ -3,7 +3,7 @@
 import os
 import sys
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -12,6 +12,9 @@ from coterie.cli.render.output import print_message
 from coterie.formats.documents import SettingsStatusDocument, SharedSettingsDocument
 from coterie.system.locations import ENVIRONMENT_PREFIX
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.client.calls.client import Client
 
 STDIN_CHARS_MAX: Final = 65_536
 
@@ -111,7 +114,7 @@ def _report_effect(path: Path, name: str) -> None:
     except UserError as error:
         print_message(f"cannot ask the daemon whether it needs a restart: {error.message}")
         return
-    _warn_about_shared_value(name)
+    _warn_about_shared_value(client, setting)
     if Path(status["file"]).resolve() != path.resolve():
         print_message(f"warning: the running daemon reads another file, {status['file']}")
     elif status["error"]:
@@ -122,14 +125,11 @@ def _report_effect(path: Path, name: str) -> None:
         print_message("the running daemon needs no restart")
 
 
-def _warn_about_shared_value(name: str) -> None:
-    client = get_client(None)
-    client.on_warning = lambda _: None
+def _warn_about_shared_value(client: "Client", setting: str) -> None:
     try:
         shared: SharedSettingsDocument = client.get("/v1/settings/shared")
     except UserError:  # a daemon that is older, or has not joined yet, has no shared settings
         return
     for item in shared["settings"]:
-        is_related = item["name"].partition(".")[0] == name.partition(".")[0]
-        if is_related and item["state"] == "overridden":
+        if item["name"].partition(".")[0] == setting and item["state"] == "overridden":
             print_message(f"warning: the other machines keep the shared {item['name']}; to replace it, add --shared")

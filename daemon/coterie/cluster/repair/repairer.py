@@ -25,12 +25,10 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 
 AWAY_S_MAX: Final = DAY_S
-"""How long the copies on an offline member count."""
+"""How long a member's copies count while it is offline, or has not confirmed them again."""
 CHECK_INTERVAL_S: Final = 5.0
 ROUND_INTERVAL_S: Final = 300.0
 """The delay of a round after a start or new events, and the first delay before one that left files is repeated."""
-RECHECK_S: Final = DAY_S
-"""How long an answer is relied on in later rounds. Its sender may have deleted the file since."""
 LEAVING_S: Final = 120.0
 """How long a machine counts as leaving after the last request about its hand-over."""
 PROGRESS_WAIT_S: Final = 1.0
@@ -93,12 +91,12 @@ class Repairer:
 
     async def _watch(self) -> None:
         """Schedule the rounds. This reads only memory, so an idle coterie causes no disk access and no traffic."""
-        counted = self._list_counted()
-        receivers: set[PeerId] = set()
+        previous_counted = self._list_counted()
+        previous_receivers: set[PeerId] = set()
         fingerprint = b""
         while True:
-            previous_counted, counted = counted, self._list_counted()
-            previous_receivers, receivers = receivers, set(self._list_receivers())
+            counted = self._list_counted()
+            receivers = set(self._list_receivers())
             if previous_counted - counted:
                 self._checked_at.clear()
                 self._schedule(0.0)
@@ -107,6 +105,8 @@ class Repairer:
             if fingerprint != self._node.log.fingerprint and len(counted) > 1:
                 fingerprint = self._node.log.fingerprint
                 self._schedule(ROUND_INTERVAL_S)
+            previous_counted = counted
+            previous_receivers = receivers
             await trio.sleep(CHECK_INTERVAL_S)
 
     def _list_counted(self) -> set[PeerId]:
@@ -179,7 +179,7 @@ class Repairer:
         members = self.client.list_members()
         # Doubtful answers are confirmed first, so that every member is asked about the files that they no longer cover.
         for member in members:
-            if self._checked_at.get(member, -inf) + RECHECK_S <= trio.current_time():
+            if self._checked_at.get(member, -inf) + AWAY_S_MAX <= trio.current_time():
                 held = [cid for cid, holder in self._holders.items() if holder == member]
                 if await self._compare(member, held):
                     self._checked_at[member] = trio.current_time()

@@ -119,7 +119,8 @@ class SharedRepositories:
 
     async def share(self, entry: AddedEntry, app: AppKey | None, others: Collection[str] = (), name: str = "") -> None:
         """Give the repository `name` to the servers. The shared repositories in `others` get its token too."""
-        me, token = self.values.node.me, await self._store_token(entry, name or entry.location) if entry.token else ""
+        me = self.values.node.me
+        token = await self._store_token(entry, name or entry.location) if entry.token else ""
         if app is not None and (self.app is None or encode_app_key(app) != encode_app_key(self.app)):
             await self.values.put(_build_credential(_APP), encode_app_key(app))
         shares = {id_: replace(self.shares[id_], token=token, giver=me) for id_ in others if id_ in self.shares}

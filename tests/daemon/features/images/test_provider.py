@@ -55,13 +55,14 @@ async def test_only_a_working_image_is_set_and_only_a_used_one_is_kept(tmp_path:
             await set_image(build_layer(file("no-shell")))
         assert list_unpacked() == [service.describe().images[0].variants[0].digest] == [compute_digest(first)]
 
-        shutil.rmtree(*store.directory.glob("*/root/usr"))
+        [image_root] = store.directory.glob("*/root")
+        shutil.rmtree(image_root / "usr")
         with store.changes.watch() as offers, trio.fail_after(WAIT_S_MAX):
             node.changes.notify(None)
             await offers.wait()
         await wait_for_only(first)
 
-        [programs] = store.directory.glob("*/root/usr/bin")
+        programs = image_root / "usr/bin"
         shutil.rmtree(programs)
         await set_image(first)
         assert programs.is_dir()
