@@ -14,7 +14,8 @@ from coterie.cluster.retention.collector import BlobCollector
 from coterie.settings.model import Live, list_marked
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
-from coterie_protocols.names import LABELS_MAX
+from coterie.system.changes import Watcher
+from coterie_protocols.names import CONTAINERS_LABEL, LABELS_MAX
 from coterie_protocols.stimuli import OfferChanged
 
 
@@ -60,15 +61,21 @@ async def _announce_offer(components: DaemonComponents, settings: Settings) -> N
 
     async def announce() -> None:
         labels = own_labels.union(images.offered_labels[: max(0, LABELS_MAX - len(own_labels))])
+        if components.jobs.engines.is_lost:
+            labels -= {CONTAINERS_LABEL}
         slots = machine.count_slots(settings)
         await components.peer.deliver(OfferChanged(labels, slots, submitters.policy, limits.queued, limits.running))
 
-    async with trio.open_nursery() as nursery:
-        with images.changes.watch() as changes:
+    async def announce_after(changes: Watcher[None]) -> None:
+        async for _ in changes:
             await announce()
+
+    with images.changes.watch() as image_changes, components.jobs.engines.changes.watch() as engine_changes:
+        await announce()
+        async with trio.open_nursery() as nursery:
             nursery.start_soon(submitters.resolve_all, components.peer)
-            async for _ in changes:
-                await announce()
+            nursery.start_soon(announce_after, image_changes)
+            nursery.start_soon(announce_after, engine_changes)
 
 
 def subscribe_retention(reloader: SettingsReloader, components: DaemonComponents, collector: BlobCollector) -> None:

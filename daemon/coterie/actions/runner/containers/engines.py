@@ -12,8 +12,16 @@ from typing import Any, Final
 
 import trio
 
-from coterie.actions.runner.containers.engine import Engine, EngineChoice, EngineFailed, NoEngine, find_engine
+from coterie.actions.runner.containers.engine import (
+    Engine,
+    EngineChoice,
+    EngineFailed,
+    NoEngine,
+    SlowEngine,
+    find_engine,
+)
 from coterie.actions.sandbox.processes.tracking import is_engine_alive, new_spawner_id
+from coterie.system.changes import ChangeNotifier
 
 OWNER_LABEL: Final = "coterie.owner"
 ACTION_LABEL: Final = "coterie.action"
@@ -21,6 +29,7 @@ ACTION_LABEL: Final = "coterie.action"
 _OLD_IMAGES: Final = ("--filter", f"label={ACTION_LABEL}", "--filter", "until=24h")
 """Selects superseded images. The age filter excludes images that are still being built, which are also untagged."""
 _PREFIX: Final = "coterie-"
+RECHECK_INTERVAL_S: Final = 30.0
 
 
 class EngineProvider:
@@ -31,6 +40,9 @@ class EngineProvider:
         self._detection_lock = trio.Lock()
         self._engine: Engine | None = None
         self._is_cleaned_up = False
+        self.is_lost = False
+        """Whether the engine has stopped working since it was detected."""
+        self.changes = ChangeNotifier[None]()
 
     async def find(self) -> Engine:
         """Return the engine, detecting it on first use. Raise NoEngine if there is none."""
@@ -39,6 +51,30 @@ class EngineProvider:
                 probe = partial(find_engine, self._choice)
                 self._engine = await trio.to_thread.run_sync(probe, abandon_on_cancel=True)
         return self._engine
+
+    async def recheck(self) -> None:
+        """Detect the engine again, and update `is_lost`."""
+        import structlog  # lazy: the import takes longer than many jobs
+
+        self._engine = None
+        try:
+            await self.find()
+        except SlowEngine:
+            return  # the machine may only be busy
+        except NoEngine as error:
+            if not self.is_lost:
+                log = structlog.get_logger(__name__)
+                log.warning("taking no container jobs until the engine works again", reason=str(error))
+        self.is_lost = self._engine is None
+        self.changes.notify(None)
+
+    async def watch_for_recovery(self) -> None:
+        """Check a lost engine periodically, until cancelled."""
+        with self.changes.watch() as changes:
+            async for _ in changes:
+                while self.is_lost:
+                    await trio.sleep(RECHECK_INTERVAL_S)
+                    await self.recheck()
 
     async def remove_orphans(self) -> None:
         """Remove the engine resources that killed processes left behind. Only the first call has an effect."""

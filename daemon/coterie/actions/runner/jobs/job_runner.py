@@ -33,6 +33,7 @@ from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.actions.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, make_workspace
 from coterie.system.disk import translate_disk_errors
+from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.model import Submission
@@ -86,6 +87,7 @@ class JobRunner:
             await self.prepare_supervisor()
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
+                nursery.start_soon(self.engines.watch_for_recovery)
                 nursery.start_soon(keep_stores_clean, self.image_dir)
                 yield isolation
                 nursery.cancel_scope.cancel()
@@ -180,6 +182,8 @@ class JobRunner:
             watch = config.trace.watch_files(workspace.files / "event.json")
             async with self._gpus.acquire(gpu_count, shared=shared) as gpus, watch:
                 outcome = await self._launch(request, gpus)
+            if outcome.status == "failure" and CONTAINERS_LABEL in labels and self._expects_more_jobs:
+                await self.engines.recheck()
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
