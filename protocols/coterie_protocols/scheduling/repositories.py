@@ -75,7 +75,7 @@ class Repository:
     shared_with: str = ""
     """The owner, such as `github.com/acme`, whose private repositories may use its workflows and actions."""
     owner: str = ""
-    """The owner of an added repository as `NAME ID`, with the forge's numeric ID. Read it through `owner_id`."""
+    """The owner as `NAME ID`, with the forge's numeric ID. Read it through `owner_id`."""
 
     @property
     def owner_id(self) -> str:

@@ -6,6 +6,7 @@ from typing import Any
 
 import graphql
 
+from support.fake_forge import rest
 from support.fake_forge.descriptions import load_graphql_schema
 from support.fake_forge.forge import Reply, RouteCall, make_error_reply, make_json_reply
 from support.fake_forge.permissions import NOT_ACCESSIBLE
@@ -115,6 +116,7 @@ def _make_repo_node(repo: Repo) -> Any:
         "isEmpty": not repo.files,
         "isFork": repo.fork,
         "isMirror": repo.mirror,
+        "owner": {"__typename": "Organization", "databaseId": rest.OWNER_ID},
         "pushedAt": format_rfc3339(repo.pushed_at),
         "defaultBranchRef": {"__typename": "Ref", "name": repo.branch, "target": commit} if repo.files else None,
         "pullRequests": lambda first, **_: _make_connection("PullRequest", repo.pulls, first),

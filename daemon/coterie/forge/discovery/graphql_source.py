@@ -35,6 +35,7 @@ query($owner: String!, $first: Int!, $after: String, $files: Boolean!, %(declara
       pageInfo {{ endCursor hasNextPage }}
       nodes {{
         databaseId nameWithOwner pushedAt isPrivate isFork isMirror
+        owner {{ ... on User {{ databaseId }} ... on Organization {{ databaseId }} }}
         defaultBranchRef {{ name target {{ oid }} }}
         {_TREE % _FILES.replace("entries", "entries @include(if: $files)")}
       }}
@@ -158,6 +159,7 @@ def _parse_repository(node: Mapping[str, Any]) -> ListedRepository:
         is_private=node["isPrivate"],
         is_fork=node["isFork"],
         is_mirror=node["isMirror"],
+        owner_id=str(node["owner"]["databaseId"]),
         tree=tree.get("oid", ""),
         files=_parse_files(tree) if "entries" in tree or not tree else None,
     )

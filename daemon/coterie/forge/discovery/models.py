@@ -48,6 +48,7 @@ class ListedRepository:
     is_empty: bool = False
     is_mirror: bool = False
     """Whether the forge pulls its commits from another repository."""
+    owner_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

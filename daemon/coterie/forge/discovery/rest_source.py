@@ -125,4 +125,5 @@ def _parse_repository(node: Mapping[str, Any]) -> ListedRepository | None:
         is_mirror=bool(node.get("mirror") or node.get("mirror_url")),
         files=() if node.get("empty") else None,
         is_empty=bool(node.get("empty")),
+        owner_id=str(node["owner"]["id"]),
     )

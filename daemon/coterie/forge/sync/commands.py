@@ -80,6 +80,9 @@ class RepositoryCommands:
             added.shared.values.require_admin("share a repository")
         if confirms_owner:
             added.shared.values.require_admin("confirm a repository's new owner")
+            if discovered := self._find_discovered(text):  # adding it would also run its untagged workflows
+                await confirm_owner(node, discovered)
+                return discovered
         added.shared.refresh()
         known = [
             Location(record, entry)
@@ -161,6 +164,11 @@ class RepositoryCommands:
             self.poller.poll_now(repository)  # a rate limit of the previous token no longer applies
             self.on_access(repository)
             return state.subscription.repository
+
+    def _find_discovered(self, text: str) -> Repository | None:
+        name = normalize_location(text)
+        records = self.poller.added.node.coterie.repositories
+        return next((record for record in records if record.mode == "discovered" and record.name == name), None)
 
     def _find_pattern(self, text: str) -> tuple[Pattern | None, Location | None]:
         """Return a repository's pattern, and its name with the pattern's credential if this admin has that."""

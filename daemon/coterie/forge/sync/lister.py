@@ -95,7 +95,7 @@ def _summarize(api: GitHubApi, result: ScanResult) -> RepositorySummary:
     is_empty = repository.is_empty or not repository.branch
     return RepositorySummary(
         repository=RemoteRepository(
-            api.host, owner, name, repository.branch, str(repository.id), repository.is_private
+            api.host, owner, name, repository.branch, str(repository.id), repository.is_private, repository.owner_id
         ),
         version=f"{repository.pushed_at} {repository.commit}",
         commit=repository.commit,

@@ -43,6 +43,7 @@ class RemoteRepository:
     default_branch: str
     host_id: str = ""
     is_private: bool = True
+    owner_id: str = ""
 
     @property
     def id(self) -> str:
@@ -75,6 +76,7 @@ class RemoteRepository:
             host_id=self.host_id,
             default_branch=self.default_branch,
             visibility="private" if self.is_private else "public",
+            owner=f"{self.owner} {self.owner_id}" if self.owner_id else "",
         )
 
 

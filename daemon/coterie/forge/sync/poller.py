@@ -16,6 +16,7 @@ from coterie.forge.client.clients import ForgeClients
 from coterie.forge.client.responses import ApiError, RateLimited, is_access_error, is_temporary
 from coterie.forge.events import pull_requests
 from coterie.forge.events.absences import Absences
+from coterie.forge.events.events import get_account_id
 from coterie.forge.events.pushers import Pushers
 from coterie.forge.events.pushes import BRANCH
 from coterie.forge.hosts import Owner
@@ -209,6 +210,9 @@ class OwnerPoller:
         remote = RemoteRepository(self.owner.host, owner, name, fields["default_branch"], fields["id"], is_private)
         recorded = self._node.coterie.repositories.get(remote.id)
         is_known = recorded is not None and recorded.name == remote.hosted_name
+        owner_id = get_account_id(described.get("owner"))
+        if recorded is not None and owner_id and recorded.owner_id not in ("", owner_id):
+            return  # a poll must first record the new owner, or the runs would get the previous owner's secrets
         if not is_known and not fields["html_url"].startswith(f"{remote.host.web}/"):
             return
         try:

@@ -1,5 +1,7 @@
 """Tests that a repository's secrets wait for an admin after its owner has changed."""
 
+from dataclasses import replace
+
 import pytest
 
 from coterie.cluster.health_checks import _check_added
@@ -8,8 +10,10 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.forge.sync.test_patterns import acme, forge  # noqa: F401
+from daemon.forge.sync.test_poller import WORKFLOW, harness  # noqa: F401
 from daemon.forge.sync.test_shared_repositories import Team
 from support.fake_forge import rest
+from support.git_repository import WorkTree
 from support.servers import SERVER
 
 pytestmark = pytest.mark.slow
@@ -65,3 +69,24 @@ async def test_a_new_repository_of_an_account_that_took_the_owners_name_needs_co
     assert "--confirm-owner" in view.warnings[0]
     view = await service.add(f"{acme.forge.url}/acme/next", "", "first-token", None, confirms_owner=True)
     assert view.warnings == ()
+
+
+async def test_a_discovered_repository_waits_for_confirmation_and_stays_discovered(harness) -> None:  # noqa: F811
+    work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
+
+    async def push(text: str, owner_id: str) -> None:
+        summary = harness.make_summary(
+            "app", work.commit({".github/workflows/a.yml": WORKFLOW, "a": text}), host_id="7"
+        )
+        harness.lists["acme"] = [replace(summary, repository=replace(summary.repository, owner_id=owner_id))]
+        await harness.poll()
+
+    await push("trusted", "500")
+    assert not is_withheld(harness)
+    await push("taken over", "666")
+    assert is_withheld(harness)
+    await harness.service.add("github.com/acme/app", "", "", None, confirms_owner=True)
+    await push("confirmed", "666")
+    assert not is_withheld(harness)
+    [repository] = harness.replica.coterie.repositories
+    assert repository.mode == "discovered"
