@@ -43,7 +43,10 @@ EXPANSION_LABEL: Final = "coterie-0.4"
 """The label of placeholders whose replacements release 0.3.0 would write without RELEASE_LABEL. It is implicit too."""
 IMAGE_PLANNING_LABEL: Final = "coterie-0.5"
 """The label of tasks that release 0.4.0 would expand without images, or run without a secret. It is implicit too."""
-IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL})
+STATE_LABEL: Final = "coterie-0.6"
+"""The label of tasks that use STATE_ACTION, or that could expand to such tasks. It is implicit too."""
+STATE_ACTION: Final = "coterie/state"
+IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL})
 IMAGE_LABEL_PREFIX: Final = "coterie-image-"
 """With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""
 CALL_SEPARATOR: Final = " / "

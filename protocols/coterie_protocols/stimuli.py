@@ -12,6 +12,7 @@ from coterie_protocols.clock.ops import (
     Register,
     Role,
     RunId,
+    Saved,
     Status,
     Submit,
     TaskSpec,
@@ -128,6 +129,14 @@ class NoteWritten:
 
     request: int
     note: Note
+
+
+@dataclass(frozen=True, slots=True)
+class JobSaved:
+    """A job on this machine saved a cache, or its first new state. The replica responds with a `Reply`."""
+
+    request: int
+    op: Saved
 
 
 @dataclass(frozen=True, slots=True)
@@ -380,6 +389,7 @@ Stimulus = (
     | ApprovalDecided
     | RegistrationChanged
     | NoteWritten
+    | JobSaved
     | TransitionsObserved
     | RemovalRequested
     | RoleChangeRequested

@@ -6,6 +6,7 @@ Prints each figure with its goal, verdict and floor. Exits with 1 if a goal was 
 import argparse
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -64,6 +65,7 @@ BENCHES: Final = {
     "scale": "unit cost at small and large scale",
     "store": "the store in isolation",
     "disk": "disk usage of runs",
+    "state": "saving a job's state, beside restic",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
@@ -89,7 +91,8 @@ TIMEOUT_FACTORS: Final = {
     "budget": 4,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
-DEFAULT_BENCHES: Final = [name for name in BENCHES if name != "replay" or "REPLAY_PROJECTS" in os.environ]
+_CAN_RUN: Final = {"replay": "REPLAY_PROJECTS" in os.environ, "state": bool(shutil.which("restic"))}
+DEFAULT_BENCHES: Final = [name for name in BENCHES if _CAN_RUN.get(name, True)]
 STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""
 

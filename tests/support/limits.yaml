@@ -22,6 +22,12 @@ Workflows:
   coterie.actions.source.work_tree:FILES_MAX: Modified and new files in a source tree
   coterie.actions.source.work_tree:BYTES_MAX: Total size of the modified and new files in a source tree
 
+Job state:
+  coterie.features.state.snapshots:STATE_BYTES_MAX: Total size of the files
+  coterie.features.state.snapshots:ENTRIES_MAX: Files, directories and links
+  coterie.features.state.snapshots:LEVELS_MAX: Levels of directories
+  coterie.features.state.saver:REQUESTS_PER_MINUTE_MAX: Calls of `coterie state save` in a minute, on average
+
 Jobs and steps:
   coterie.actions.sandbox.processes.split_overlays:COPIED_BYTES_MAX:
     Files that an ordinary user's job can replace directly in a system directory that contains a mount

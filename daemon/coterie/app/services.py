@@ -114,10 +114,10 @@ def build_services(
     collector = _build_collector(settings, components, inventory)
     subscribe_retention(reloader, components, collector)
     files = DiskFiles(inventory, components.blobs, blob_fetcher, settings.data_dir)
-    repairer = Repairer(node, network.streams, files)
+    extensions = Extensions()
+    repairer = Repairer(node, network.streams, files, extensions.stores)
     network.streams.register(REPAIR_SERVICE, repairer.server.handle_stream)
     monitor = MachineMonitor(peer.deliver, components.store, settings.data_dir)
-    extensions = Extensions()
     extensions.checks.append(partial(check_machines, node))
     daemon = _build_service(
         settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, extensions
@@ -159,6 +159,8 @@ def build_services(
         streams=network.streams,
         singleton_tasks=singleton_tasks,
         inventory=inventory,
+        sign=key.sign,
+        is_leaving=repairer.server.is_leaving,
         daemon=daemon,
         overview=overview,
         submitter=daemon.submitter,
@@ -198,6 +200,7 @@ def build_services(
         lambda task: name_requesters(node, task.run, read_trigger(components.blobs, task.plan, task.event)),
         ResultFinder(node, blob_fetcher, unix_ms, find_follower).open,
         node.members.get_name,
+        extensions.actions.get,
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
@@ -214,7 +217,7 @@ def build_services(
         audit_log=audit_log,
         tasks=tasks,
         discovered_runs=DiscoveredRuns(settings.policy.allow, node, components.blobs, daemon.submitter),
-        disk=DiskService(settings.data_dir, inventory, collector, repairer.measure),
+        disk=DiskService(settings.data_dir, inventory, collector, repairer.measure, extensions.stores),
         overview=overview,
         membership=MembershipService(
             peer,

@@ -4,7 +4,7 @@ A feature is a package whose `__init__.py` defines `FEATURE`. Every command impo
 code in strings instead of importing it. The rest of the daemon imports only this module and `host.py`.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -12,6 +12,7 @@ FEATURES: tuple[str, ...] = (
     "coterie.features.relay",
     "coterie.features.oidc",
     "coterie.features.images",
+    "coterie.features.state",
     "coterie.features.migration",
     "coterie.features.dashboard",
     "coterie.features.people",
@@ -53,6 +54,8 @@ class Feature(NamedTuple):
     """A function that takes a `Client`, a page's path and whether to print JSON, and shows the page for `--web`."""
     settings: str = ""
     """A `SettingsModel` that declares the settings of the feature."""
+    local_actions: Mapping[str, str] = {}
+    """The `FeatureAction`s of `coterie run`, by action. Each also takes the run's directory as its first argument."""
 
 
 def iter_features() -> Iterator[tuple[str, Feature]]:

@@ -5,11 +5,13 @@ from dataclasses import dataclass, field
 
 from prometheus_client.registry import Collector
 
+from coterie.actions.runner.jobs.feature_actions import FeatureAction
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
 from coterie.cluster.interface import RunViews
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.reruns import RerunPlanner
@@ -40,6 +42,9 @@ class Extensions(ApiExtensions):
     tasks: list[BackgroundTask] = field(default_factory=list[BackgroundTask])
     """They run until the daemon stops, and are restarted after an internal error."""
     metrics: list[Collector] = field(default_factory=list[Collector])
+    actions: dict[str, FeatureAction] = field(default_factory=dict[str, FeatureAction])
+    """The implementations of actions that `runner/built_in` only declares."""
+    stores: list[FeatureStore] = field(default_factory=list[FeatureStore])
     job_tokens: TokenIssuer | None = None
     update_pull_request_comment: CommentUpdater | None = None
     may_quote_logs: Callable[[str], bool] = lambda _: False
@@ -64,6 +69,10 @@ class FeatureHost:
     streams: MemberStreams
     singleton_tasks: SingletonTasks
     inventory: Inventory
+    sign: Callable[[bytes], bytes]
+    """Signs a message with this machine's key. Each kind of message needs its own prefix."""
+    is_leaving: Callable[[], bool]
+    """Returns whether this machine is handing over its files."""
 
     # Runs
     daemon: RunViews

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from coterie.system.changes import ChangeNotifier
-from coterie_protocols.clock.ops import Note, Register, RunId, Submit, TriggerKey, Unregister
+from coterie_protocols.clock.ops import Note, Register, RunId, Saved, Submit, TriggerKey, Unregister
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.encoding import Cid
@@ -13,6 +13,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     Instant,
+    JobSaved,
     NoteWritten,
     RegistrationChanged,
     RunCancelled,
@@ -90,6 +91,10 @@ class Node:
         for start in range(0, len(keys), NOTES_PER_OP_MAX):
             note = Note(topic, {key: notes[key] for key in keys[start : start + NOTES_PER_OP_MAX]})
             await self._request(partial(NoteWritten, note=note))
+
+    async def record_save(self, op: Saved) -> None:
+        """Record what a job on this machine has saved, and return once that is durable. Raise UserError on failure."""
+        await self._request(partial(JobSaved, op=op))
 
     async def skip_trigger(self, key: TriggerKey) -> None:
         """Report that the filters of a registered workflow exclude the event that was about to start it."""

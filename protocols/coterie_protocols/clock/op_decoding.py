@@ -59,6 +59,7 @@ from coterie_protocols.clock.ops import (
     Role,
     Rules,
     RunId,
+    Saved,
     SetRoles,
     SetSuccessor,
     Status,
@@ -309,6 +310,16 @@ def _parse_cache(value: object) -> Cache:
     )
 
 
+def _parse_saved(fields: Fields) -> Saved:
+    return Saved(
+        run=parse_run_id_untrusted(fields),
+        task=fields.text("task"),
+        claim=event_cid_from_text_untrusted(fields.raw("claim")),
+        caches=fields.items("caches", CACHES_MAX, _parse_cache),
+        has_state=fields.flag("state"),
+    )
+
+
 def _parse_done(fields: Fields) -> Done:
     log = fields.raw("log")
     return Done(
@@ -372,6 +383,7 @@ _PARSERS: Final[dict[str, Callable[[Fields], Op]]] = {
     "expand": parse_expand_untrusted,
     "claim": _parse_claim,
     "release": _parse_release,
+    "saved": _make_lenient(_parse_saved),
     "done": _parse_done,
     "cancel": _parse_cancel,
     "register": _parse_register,

@@ -7,6 +7,7 @@ from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.ops import (
     KEYED_ROLES,
     RULES_V2,
+    Cache,
     Cancel,
     Certificate,
     Checkpoint,
@@ -26,6 +27,7 @@ from coterie_protocols.clock.ops import (
     Rerun,
     Rules,
     RunFacts,
+    Saved,
     SetRoles,
     SetSuccessor,
     Submit,
@@ -122,6 +124,15 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 **({"stopped": True} if op.stopped else {}),
                 **({"unstarted": True} if op.unstarted else {}),
                 **({"unfit": True} if op.unfit else {}),
+            }
+        case Saved():
+            return {
+                "op": "saved",
+                "run": op.run,
+                "task": op.task,
+                "claim": op.claim,
+                "caches": _caches_to_value(op.caches),
+                "state": op.has_state,
             }
         case Done():
             return _done_to_value(op)
@@ -306,6 +317,13 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
     return value
 
 
+def _caches_to_value(caches: Iterable[Cache]) -> list[Value]:
+    return [
+        {"key": cache.key, "version": cache.version, "scope": cache.scope, "blob": cache.blob, "size": cache.size_bytes}
+        for cache in caches
+    ]
+
+
 def _done_to_value(op: Done) -> dict[str, Value]:
     jobs: list[Value] = [
         {
@@ -328,10 +346,7 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         }
         for artifact in op.artifacts
     ]
-    caches: list[Value] = [
-        {"key": cache.key, "version": cache.version, "scope": cache.scope, "blob": cache.blob, "size": cache.size_bytes}
-        for cache in op.caches
-    ]
+    caches = _caches_to_value(op.caches)
     return {
         **_attempt_to_value("done", op),
         "claim": op.claim,

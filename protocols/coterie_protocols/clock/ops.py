@@ -216,6 +216,17 @@ class Release:
 
 
 @dataclass(frozen=True, slots=True)
+class Saved:
+    """What a running attempt has saved, which outlasts the attempt. `has_state` is written once for each attempt."""
+
+    run: RunId
+    task: str
+    claim: Cid
+    caches: tuple[Cache, ...] = ()
+    has_state: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class JobReport:
     """The result of one job in a run with the placement `run`. Times are in Unix milliseconds.
 
@@ -381,6 +392,7 @@ Op = (
     | Expand
     | Claim
     | Release
+    | Saved
     | Done
     | Cancel
     | Register

@@ -19,7 +19,7 @@ RULES_V3: Final = 3
 RULES_V4: Final = 4
 """The first version that limits the cancels for schedules and pruning, and counts one final run per trigger key."""
 RULES_V5: Final = 5
-"""The first version under which the release of an unfit member is not a lost attempt."""
+"""The first version under which an unfit member's release is no lost attempt, and saved state resets their count."""
 
 
 TaskRole = Literal["", "nested", "open", "lock", "close"]

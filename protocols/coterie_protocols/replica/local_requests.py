@@ -16,6 +16,7 @@ from coterie_protocols.clock.ops import (
     Register,
     Role,
     RunId,
+    Saved,
     Submit,
     Unregister,
 )
@@ -46,6 +47,7 @@ from coterie_protocols.scheduling.triggers.workflow_starter import WorkflowStart
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     DrainRequested,
+    JobSaved,
     NoteWritten,
     RegistrationChanged,
     RunCancelled,
@@ -59,13 +61,14 @@ from coterie_protocols.stimuli import (
 
 QUEUED_REQUESTS_MAX: Final = 256
 
-RequestOp = Submit | Cancel | Register | Unregister | Note
+RequestOp = Submit | Cancel | Register | Unregister | Note | Saved
 UserRequest = (
     RunSubmitted
     | RunCancelled
     | ApprovalDecided
     | RegistrationChanged
     | NoteWritten
+    | JobSaved
     | TransitionsObserved
     | WorkerWaiting
     | MemberRequest
@@ -269,7 +272,9 @@ class LocalRequests:
                 yield self._event_log.write_unannounced(batch, reaction)
 
 
-def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteWritten, state: State) -> RequestOp:
+def _build_op(
+    request: RunSubmitted | RunCancelled | RegistrationChanged | NoteWritten | JobSaved, state: State
+) -> RequestOp:
     match request:
         case RunSubmitted():
             return replace(request.submit, forge_order=None)  # a rerun is newer than the event that it repeats
@@ -278,7 +283,7 @@ def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteW
             if run is not None and run.get_cancel_op(state.authority) is not None:
                 return replace(run.build_forced_cancel(reason), person=request.person)
             return Cancel(request.run, reason, person=request.person)
-        case RegistrationChanged():
+        case RegistrationChanged() | JobSaved():
             return request.op
         case NoteWritten():
             return request.note
@@ -288,7 +293,7 @@ def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteW
 
 def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
     """Raise UserError if the local peer may not write the op, or if other peers would reject it."""
-    role: Role = "work" if is_pause_note(op) else "submit"
+    role: Role = "work" if isinstance(op, Saved) or is_pause_note(op) else "submit"
     is_allowed = state.authority.has_role(me, role)
     if isinstance(op, Note) and op.topic.startswith(SIGN_OUTS_TOPIC_PREFIX):
         role, is_allowed = "vouch", may_vouch(me, state.authority)

@@ -99,6 +99,7 @@ from coterie_protocols.stimuli import (
     HandshakeCompleted,
     Instant,
     JobBegun,
+    JobSaved,
     MachineMeasured,
     NoteWritten,
     OfferChanged,
@@ -384,6 +385,7 @@ class Replica:
                 | ApprovalDecided()
                 | RegistrationChanged()
                 | NoteWritten()
+                | JobSaved()
                 | TransitionsObserved()
                 | WorkerWaiting()
                 | TaskEnded()

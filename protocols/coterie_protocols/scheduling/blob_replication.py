@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.ops import Artifact, Cache, Done, Register, Submit, get_referenced_blobs
+from coterie_protocols.clock.ops import Artifact, Cache, Done, Register, Saved, Submit, get_referenced_blobs
 from coterie_protocols.clock.placement import LARGE_INPUT_BYTES
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import Cid
@@ -19,7 +19,7 @@ from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
-from coterie_protocols.sync.messages import DISK
+from coterie_protocols.sync.messages import DISK, STATE_VERSION
 
 POSSIBLE_HOLDERS_MAX: Final = 8
 """The number of members that are asked for their copy before a backup is made."""
@@ -114,7 +114,7 @@ class BlobReplication:
                 registration = state.registrations.get(op.name)
                 is_current = registration is not None and registration.header.cid == event.cid
                 blobs = get_referenced_blobs(op) if is_current else ()
-            elif isinstance(op, Done) and authority.had_role(event.header, "work"):
+            elif isinstance(op, Done | Saved) and authority.had_role(event.header, "work"):
                 run = state.run(op.run)
                 if run is not None and run.submission is not None:
                     submitter = run.submission.header.author
@@ -140,10 +140,11 @@ class BlobReplication:
             yield FetchBlobs((op.source,), (submitter,), submitter, upstream if is_large else ())
 
     def _plan_late_backup(
-        self, result: Header, op: Done, blobs: tuple[Cid, ...], submitter: PeerId
+        self, result: Header, op: Done | Saved, blobs: tuple[Cid, ...], submitter: PeerId
     ) -> Iterator[FetchBlobs]:
         """Fetch each large blob only if no other member has a backup. Asking takes longer than fetching a small one."""
-        files: tuple[Artifact | Cache, ...] = (*op.artifacts, *op.caches)
+        artifacts = op.artifacts if isinstance(op, Done) else ()
+        files: tuple[Artifact | Cache, ...] = (*artifacts, *op.caches)
         sizes = {file.blob: file.size_bytes for file in files}
         large = tuple(blob for blob in blobs if sizes.get(blob, 0) >= LARGE_INPUT_BYTES)
         if small := tuple(blob for blob in blobs if blob not in large):
@@ -152,20 +153,30 @@ class BlobReplication:
             # A peer that has just returned may still consider the holder offline.
             me, authority, presence = self.candidates.me, self.candidates.state.authority, self.candidates.presence
             ranking = _rank_by_result(result, (peer for peer in authority.members if authority.has_role(peer, "work")))
-            others = dict.fromkeys((submitter, *ranking) if op.artifacts else ranking)
+            others = dict.fromkeys((submitter, *ranking) if artifacts else ranking)
             holders = sorted((peer for peer in others if peer not in (me, result.author)), key=presence.is_offline)
             yield FetchBlobs(large, (result.author,), submitter, tuple(holders[:POSSIBLE_HOLDERS_MAX]), is_backup=True)
 
-    def _select_result_blobs(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
+    def _select_result_blobs(self, event: Event, op: Done | Saved, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
         """Select the blobs of a result that this peer replicates."""
         me = self.candidates.me
         if not Fitness(self.candidates).is_fit(me):
             return ()
         if old:
             return get_referenced_blobs(op) if submitter == me else ()
-        blobs, caches = get_referenced_blobs(op), tuple(cache.blob for cache in op.caches)
+        blobs = get_referenced_blobs(op)
+        caches = tuple(cache.blob for cache in op.caches)
+        if isinstance(op, Done):  # another member may have been nearest to the `saved` op
+            caches = tuple(blob for blob in caches if not self.candidates.state.has_early_cache(op.claim, blob))
         rank_holders = partial(_rank_replica_holders, self.candidates, event.header, submitter)
+        cache_holders = rank_holders(is_cache=True) if caches else []
+        if isinstance(op, Saved):
+            cache_holders = list(filter(self._knows_saved_op, cache_holders))
         return (
             *(blobs if submitter == me or rank_holders(is_cache=False)[:1] == [me] else ()),
-            *(caches if caches and rank_holders(is_cache=True)[:1] == [me] else ()),
+            *(caches if cache_holders[:1] == [me] else ()),
         )
+
+    def _knows_saved_op(self, peer: PeerId) -> bool:
+        announcement = self.candidates.presence.get_status(peer).announcement
+        return announcement is None or announcement.version >= STATE_VERSION

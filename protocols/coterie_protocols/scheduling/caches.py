@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Cache, Done
+from coterie_protocols.clock.ops import Cache, Done, Saved
 from coterie_protocols.encoding import Cid, encode_link
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
@@ -57,6 +57,8 @@ class CacheIndex:
         self._caches_max = caches_max
         self._saved: dict[_CacheOrder, tuple[Header, Cache]] = {}
         self._tasks: dict[Cache, str] = {}
+        self.early: set[tuple[Cid, Cid]] = set()
+        """The claim and the blob of each cache that was published before its job's result."""
         self._restorable: tuple[Authority, tuple[Cache, ...]] | None = None
         self._other_blobs = BlobFingerprints()
 
@@ -69,17 +71,19 @@ class CacheIndex:
         """Return whether a blob is referenced other than as a cache."""
         return blob in self._other_blobs
 
-    def add_result(self, header: Header, index: int, op: Done) -> None:
-        """Record the caches of a finished job, regardless of its status."""
+    def add_result(self, header: Header, index: int, op: Done | Saved) -> None:
+        """Record the caches of a job, regardless of its status."""
         for position, cache in enumerate(op.caches):
             self._saved[header.lamport, header.cid, index, position] = header, cache
             self._tasks[cache] = op.task
+            if isinstance(op, Saved):
+                self.early.add((op.claim, cache.blob))
             self._restorable = None
 
     @property
     def removable(self) -> tuple[Cache, ...]:
         """All caches whose blobs have no other reference, whether or not they can be restored."""
-        return tuple(cache for _, cache in self._saved.values() if cache.blob not in self._other_blobs)
+        return tuple(cache for cache in self._tasks if cache.blob not in self._other_blobs)
 
     def get_restorable(self, authority: Authority) -> tuple[Cache, ...]:
         """Return the caches that jobs can restore, newest first."""

@@ -32,6 +32,7 @@ from coterie_protocols.clock.ops import (
     Remove,
     Rules,
     RunId,
+    Saved,
     SetRoles,
     SetSuccessor,
     Submit,
@@ -243,7 +244,7 @@ class State:
             ):
                 touched |= self._apply_op(event.header, index, op)
                 continue
-            if isinstance(op, Done):
+            if isinstance(op, Done | Saved):
                 self._caches.add_result(event.header, index, op)
             if self.keeps_pruned_runs and run is not None and not self.is_partial:
                 self._apply_to_archived(run, event.header, index, op)
@@ -427,6 +428,10 @@ class State:
                 self._permissions.automatic_cancels.add_expansion(header, op)
             case Done():
                 self._caches.add_result(header, index, op)
+            case Saved():
+                self._caches.add_result(header, index, op)
+                if not op.has_state:
+                    return set()
             case Claim() | Release() | Cancel() | Discard():
                 pass
             case _:
@@ -596,6 +601,10 @@ class State:
     def list_caches_with_tasks(self) -> list[tuple[Cache, str]]:
         """Return `caches`, each with the id of the task that saved it."""
         return self._caches.list_with_tasks(self.authority)
+
+    def has_early_cache(self, claim: Cid, blob: Cid) -> bool:
+        """Return whether an attempt has published a cache before its result."""
+        return (claim, blob) in self._caches.early
 
     def find_cache_author(self, blob: Cid) -> PeerId | None:
         """Return a member that has saved a blob as a cache."""

@@ -78,6 +78,8 @@ BEGUN_JOBS_VERSION: Final = 7
 """The first version that announces which jobs with an `if` are running."""
 OWNERS_VERSION: Final = 8
 """The version of release 0.6.0, the first that withholds the secrets of a repository whose owner has changed."""
+STATE_VERSION: Final = 8
+"""The first version that runs jobs with state, and holds their saves."""
 REPAIR_VERSION: Final = 8
 """The first version that hands over duties while it is unfit, repairs copies, and follows version 5 of the rules."""
 VERSION: Final = 8

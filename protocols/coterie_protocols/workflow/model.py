@@ -253,6 +253,8 @@ class RunOptions:
     name_style: str = ""
     images: Mapping[str, str] = field(default_factory=dict[str, str])
     has_pattern_secrets: bool = False
+    has_state: bool = False
+    """Whether a job of the run, or of a workflow that it calls, may have state."""
 
 
 DEFAULT_OPTIONS: Final = RunOptions()

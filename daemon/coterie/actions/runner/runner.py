@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final, assert_never
 
 from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.jobs.feature_actions import FindFeatureAction, find_no_action
 from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.output.logs import PrefixedJobLog
@@ -66,6 +67,7 @@ class TaskServices:
     find_earlier_results: Callable[[StartTask], EarlierResults | None] = lambda _: None
     """Returns None for a task that has nothing to do with the reuse of results."""
     name_member: Callable[[PeerId], str] = str
+    find_feature_action: FindFeatureAction = find_no_action
 
 
 class LocalRunner:
@@ -108,6 +110,7 @@ class LocalRunner:
                 debugger=self._services.create_debugger(task, plan.get_facts(task.placement).pause_s),
                 api=self._services.api,
                 tokens=self._services.tokens,
+                find_feature_action=self._services.find_feature_action,
             )
             match task.placement:
                 case "job":

@@ -47,6 +47,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "settled-commits",  # the forge may show later statuses than a restored clock has
         "images",
         "job-images",
+        "job-state",
         "incoming",
         "work",
         "unfinished",

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import mkdtemp
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import trio
 
 from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie.actions.runner.jobs.feature_actions import FeatureAction
 from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
@@ -36,6 +38,7 @@ from coterie.app.local.recorder import LocalRunRecorder, RunReporter
 from coterie.app.local.resume import ReusableOutcomes
 from coterie.app.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.app.local.store.run_file import SavedRun
+from coterie.features import load_entries
 from coterie.system.disk import translate_disk_errors
 from coterie.system.machine import count_cpus
 from coterie.system.wall_clock import unix_ms
@@ -185,7 +188,13 @@ def build_run_work(
         preset_outcome=find_known_outcome,
         is_selected=lambda job: matches_matrix(job, prepared.workflow.submission.options),
         adapt=lambda job: _add_checkout(job) if request.checked_out else job,
+        find_feature_action=partial(_find_feature_action, run.directory),
     )
+
+
+def _find_feature_action(run_dir: Path, key: str) -> FeatureAction | None:
+    actions = load_entries(lambda feature: feature.local_actions.get(key, ""))
+    return partial(actions[0], run_dir) if actions else None
 
 
 def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str], None]) -> Path | None:

@@ -120,8 +120,7 @@ class RepairServer:
     hand_over: Callable[[bool], Awaitable[HandOverView]]
     leaving_until: float = -inf
 
-    @property
-    def _is_leaving(self) -> bool:
+    def is_leaving(self) -> bool:
         return trio.current_time() < self.leaving_until
 
     async def handle_stream(self, member: PeerId, stream: trio.abc.HalfCloseableStream) -> None:
@@ -138,7 +137,7 @@ class RepairServer:
         match request.action:
             case "compare":
                 stored = await self.files.select_stored(request.cids)
-                is_staying = not self._is_leaving
+                is_staying = not self.is_leaving()
                 await stream.send_all(b"".join(_YES if is_staying and cid in stored else _NO for cid in request.cids))
             case "copy" | "copy-now":
                 sender, answers = trio.open_memory_channel[bytes](0)
@@ -156,12 +155,12 @@ class RepairServer:
                 started_at = trio.current_time()
                 is_stored = self._accepts_copies() and allowance.take(file) and await self._copy(member, file)
                 # A hand-over that began during the transfer does not know of this file.
-                await answers.send(_YES if is_stored and not self._is_leaving else _NO)
+                await answers.send(_YES if is_stored and not self.is_leaving() else _NO)
                 if request.action == "copy":
                     await trio.sleep(min(trio.current_time() - started_at, PAUSE_S_MAX))
 
     def _accepts_copies(self) -> bool:
-        return not self._is_leaving and accepts_copies(self.replica, self.replica.me)
+        return not self.is_leaving() and accepts_copies(self.replica, self.replica.me)
 
     async def _copy(self, member: PeerId, file: File) -> bool:
         try:

@@ -5,7 +5,7 @@ which of its files they have, and offers them the rest. It remembers the answers
 holder that is briefly away. Forgetting them can cause a surplus copy, but never a missing one.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from math import inf
 from typing import Final
@@ -17,6 +17,7 @@ from coterie.cluster.repair.exchange import RepairClient, RepairServer, accepts_
 from coterie.cluster.repair.local_files import File, LocalFiles
 from coterie.cluster.repair.views import HandOverView, SingleCopiesView
 from coterie.cluster.retention.eviction import DAY_S
+from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.backoff import increase_backoff
@@ -39,11 +40,16 @@ log = structlog.get_logger(__name__)
 class Repairer:
     """Runs the rounds, and the hand-over of a machine that is about to leave."""
 
-    def __init__(self, node: Node, streams: MemberStreams, files: LocalFiles) -> None:
+    def __init__(
+        self, node: Node, streams: MemberStreams, files: LocalFiles, stores: Sequence[FeatureStore] = ()
+    ) -> None:
         self.client = RepairClient(node, streams)
         self.server = RepairServer(node, files, self.hand_over)
         self._node = node
         self._files = files
+        self._stores = stores
+        self._unplaced: list[int] = []
+        """The sizes of the items in `stores` that the last hand-over has not placed."""
         self._holders: dict[Cid, PeerId] = {}
         """Another member that has each file."""
         self._checked_at: dict[PeerId, float] = {}
@@ -72,7 +78,10 @@ class Repairer:
         single = await self._find_single()
         if single:
             self._schedule(0.0)
-        return _summarize(single.values())
+        return _summarize(single.values(), await self._list_single_items())
+
+    async def _list_single_items(self) -> list[int]:
+        return [size for store in self._stores for size in await store.list_single()]
 
     async def hand_over(self, is_new: bool) -> HandOverView:
         """Start to copy, without pauses, all files that no online member has. Later calls only report the progress."""
@@ -83,7 +92,7 @@ class Repairer:
             self._round.cancel()
         with trio.move_on_after(PROGRESS_WAIT_S):
             await self._hand_over.wait()
-        remaining = None if self._single is None else _summarize(self._single.values())
+        remaining = None if self._single is None else _summarize(self._single.values(), self._unplaced)
         return HandOverView(remaining, self._hand_over.is_set())
 
     def _schedule(self, delay_s: float) -> None:
@@ -156,6 +165,7 @@ class Repairer:
         single = await self._find_single()
         if is_urgent:  # a copy that another machine happens to have would expire
             single |= {file.cid: file for file in await self._files.list_uploads()}
+            self._unplaced = await self._list_single_items()
         self._single = single
         count = len(single)
 
@@ -169,6 +179,8 @@ class Repairer:
                 await self.client.offer(member, files, is_urgent, partial(record_copy, member))
             except Unreachable as error:
                 log.info("cannot copy files", peer=self._node.members.get_name(member), reason=str(error))
+        if is_urgent:
+            self._unplaced = [size for store in self._stores for size in await store.hand_over()]
         if len(single) < count:
             log.info("copied files that had no second copy", copied=count - len(single), remaining=len(single))
 
@@ -203,6 +215,6 @@ class Repairer:
         return True
 
 
-def _summarize(files: Iterable[File]) -> SingleCopiesView:
-    sizes = [file.size for file in files]
+def _summarize(files: Iterable[File], other_sizes: list[int]) -> SingleCopiesView:
+    sizes = [file.size for file in files] + other_sizes
     return SingleCopiesView(len(sizes), sum(sizes))

@@ -2,7 +2,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +16,7 @@ from coterie.cluster.repair.views import SingleCopiesView
 from coterie.cluster.retention.blob_references import BlobReference, find_blob_references
 from coterie.cluster.retention.collector import BlobCollector
 from coterie.cluster.retention.eviction import RetentionLimits
+from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.gc_roots import list_pinned_runs
 from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.retention.views import DiskView, FreedView, GoneView, PartView, WorkflowSizeView
@@ -42,6 +43,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
     "actions": ("downloaded actions", "the latest versions of each"),
     "images": (IMAGES, "`disk` in the `keep` setting; images for 14 days, and layers for 7"),
     "job-images": ("images of labels", _IMAGE_LIMIT),
+    "job-state": ("state of jobs", "until the job succeeds, or else the `keep` setting"),
     "mirrors": ("repository mirrors", "`days` in the `keep` setting"),
     "local": ("runs of `coterie run`", "the last 20"),
     "local-work": ("runs of `coterie run`", "the last 20"),
@@ -59,6 +61,7 @@ class DiskService:
     inventory: Inventory
     collector: BlobCollector
     measure_single_copies: Callable[[], Awaitable[SingleCopiesView]] | None = None
+    stores: Sequence[FeatureStore] = ()
 
     async def measure_usage(self) -> DiskView:
         """Measure the disk usage by kind of data and by workflow."""
@@ -118,7 +121,11 @@ class DiskService:
             GoneView(len(eviction.blobs), sum(blob.bytes for blob in eviction.blobs), eviction.reason)
             for eviction in evictions
         ]
-        return FreedView(tuple(eviction for eviction in (spares, images, *views) if eviction.files))
+        views = [spares, images, *views]
+        for store in self.stores:
+            sizes = await store.free(target_bytes - sum(view.bytes for view in views), dry_run=dry_run)
+            views.append(GoneView(len(sizes), sum(sizes), "saved by jobs of finished runs"))
+        return FreedView(tuple(view for view in views if view.files))
 
     async def _free_spares(self, target_bytes: int, dry_run: bool) -> GoneView:
         sizes: Collection[int] = ()

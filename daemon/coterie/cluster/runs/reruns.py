@@ -26,6 +26,7 @@ from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.names import STATE_LABEL
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.authority.trust import describe_origin
@@ -212,7 +213,8 @@ class RerunPlanner:
         assert run.submission is not None
         if not (rerun.failed or rerun.job):
             return
-        if run.submission.op.placement == "run":
+        continues_state = rerun.failed and any(STATE_LABEL in spec.labels for spec in run.specs.values())
+        if run.submission.op.placement == "run" and not continues_state:
             message = "the run's jobs ran together on one machine (--placement run), so they can only be rerun together"
             raise NothingToRerun(message, f"coterie workflow rerun {run.id}")
         views = [self.replica.runs.get_task(run, task) for task in self.replica.runs.select_tasks_to_rerun(run, rerun)]

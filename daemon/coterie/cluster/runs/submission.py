@@ -34,7 +34,7 @@ from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
-from coterie_protocols.sync.messages import DISK, IMAGES_VERSION, PACKED_TREES_VERSION, QUEUED
+from coterie_protocols.sync.messages import DISK, IMAGES_VERSION, PACKED_TREES_VERSION, QUEUED, STATE_VERSION
 from coterie_protocols.workflow.authority.environment_rules import Rules
 from coterie_protocols.workflow.authority.environments import (
     build_gates,
@@ -61,6 +61,7 @@ from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_inputs
 from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.planning.run_options import check_matrix, is_other_platform, select_jobs
+from coterie_protocols.workflow.planning.state_jobs import mentions_state
 from coterie_protocols.workflow.planning.static_contexts import (
     build_static_github_context,
     complete_payload,
@@ -334,6 +335,7 @@ def plan_submission(
         options = replace(options, has_pattern_secrets=run_values.has_pattern_secrets)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
         submission = _pin_images(restrict_environments(submission, authority), replica)
+        submission = _declare_state(submission, replica)
         gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
     plan = submission.plan
     inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
@@ -356,24 +358,35 @@ def plan_submission(
 
 
 def _pin_images(submission: Submission, replica: ReplicaQueries) -> Submission:
-    """Give a run the current images. Raise UserError if an older release could approve one of its jobs.
-
-    An approver writes the tasks that replace a gate, and an older one would not reserve them.
-    """
+    """Give a run the current images. Raise UserError if an older release could approve one of its jobs."""
     submission = pin_images(submission, read_image_record(replica.coterie.get_notes(IMAGES_TOPIC)).labels)
-    members, approvers = replica.members, set[PeerId]().union(*submission.approvers.values())
-    if (submission.options.images or submission.options.has_pattern_secrets) and approvers:
-        has_people = any(approver not in members for approver in split_approvers(list(approvers))[0])
-        older = members.find_older_than(IMAGES_VERSION)
-        if names := [
-            members.get_name(peer) for peer in older if peer in approvers or (has_people and members.may_vouch(peer))
-        ]:
-            need, command = ("an image", "image") if submission.options.images else ("a pattern's secret", "secret")
-            raise UserError(
-                f"the run uses {need}, but these approvers have an older release: {', '.join(sorted(names))}",
-                f"upgrade them, or remove the {command}: coterie {command} list",
-            )
+    is_reserved = submission.options.images or submission.options.has_pattern_secrets
+    if is_reserved and (names := _name_older_approvers(submission, replica, IMAGES_VERSION)):
+        need, command = ("an image", "image") if submission.options.images else ("a pattern's secret", "secret")
+        raise UserError(
+            f"the run uses {need}, but these approvers have an older release: {names}",
+            f"upgrade them, or remove the {command}: coterie {command} list",
+        )
     return submission
+
+
+def _declare_state(submission: Submission, replica: ReplicaQueries) -> Submission:
+    """Mark a run whose jobs may have state. Raise UserError if an older release could approve one of them."""
+    if not mentions_state(submission.files.values()):
+        return submission
+    if names := _name_older_approvers(submission, replica, STATE_VERSION):
+        raise UserError(f"the run saves state, but these approvers have an older release: {names}", "upgrade them")
+    return replace(submission, options=replace(submission.options, has_state=True))
+
+
+def _name_older_approvers(submission: Submission, replica: ReplicaQueries, version: int) -> str:
+    """An approver writes the tasks that replace a gate, and an older one would not reserve them."""
+    members = replica.members
+    approvers = set[PeerId]().union(*submission.approvers.values())
+    has_people = any(approver not in members for approver in split_approvers(list(approvers))[0])
+    older = members.find_older_than(version)
+    able = (peer for peer in older if peer in approvers or (has_people and members.may_vouch(peer)))
+    return ", ".join(sorted(map(members.get_name, able)))
 
 
 def get_next_run_number(request: SubmitRequest, replica: ReplicaQueries) -> int:

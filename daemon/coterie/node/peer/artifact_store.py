@@ -27,7 +27,7 @@ class BlobArtifactStore:
 
     `artifacts` returns the current artifacts of a run, and `caches` returns all caches, newest first. `fetch` downloads
     a missing blob or raises UserError; its other arguments are the size and whether the job requires the blob.
-    `added_artifacts` and `added_caches` are published when the attempt finishes.
+    `added_artifacts` and `added_caches` go into the attempt's result, and `publish` announces a cache before that.
     """
 
     def __init__(
@@ -38,12 +38,14 @@ class BlobArtifactStore:
         caches: Callable[[], Iterable[Cache]] = tuple,
         fetch: Callable[[Cid, int, bool], Awaitable[None]] | None = None,
         put_file: Callable[[Path], Cid] | None = None,
+        publish: Callable[[Cache], Awaitable[None]] | None = None,
     ) -> None:
         self._blobs = blobs
         self._run = run
         self._artifacts = artifacts
         self._caches = caches
         self._fetch = fetch
+        self._publish = publish
         self._put_file = put_file or blobs.put_file
         self._artifact_sizes: dict[Cid, int] = {}
         self._unavailable: set[Cid] = set()
@@ -95,6 +97,10 @@ class BlobArtifactStore:
         if len(self.added_caches) == CACHES_MAX:
             raise UserError(f"a job can save at most {CACHES_MAX} caches")
         self.added_caches = (*self.added_caches, cache)
+
+    async def publish_cache(self, cache: Cache) -> None:
+        if self._publish is not None and cache in self.added_caches:
+            await self._publish(cache)
 
     def put_file(self, path: Path) -> Cid:
         """Store a file durably, using constant memory."""

@@ -149,6 +149,7 @@ class Peer:
             self.deliver,
             self._get_name,
             self.workers,
+            self.node.record_save,
             unfinished,
             settings.artifacts_across_repositories,
         )

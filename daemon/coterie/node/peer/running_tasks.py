@@ -22,7 +22,7 @@ from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import describe_full_disk
 from coterie.system.error_boundaries import INTERNAL_ERROR_MESSAGE
 from coterie.system.exception_groups import find_user_error, flatten_exceptions, unwrap_single
-from coterie_protocols.clock.ops import Artifact, RunId
+from coterie_protocols.clock.ops import Artifact, RunId, Saved
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient, TryLater, UserError
@@ -65,6 +65,7 @@ class RunningTasks:
     deliver: Callable[[TaskEnded | JobBegun | ConditionEvaluated], Awaitable[None]]
     get_name: Callable[[PeerId], str]
     workers: WorkerTasks
+    record_save: Callable[[Saved], Awaitable[None]]
     unfinished: UnfinishedTasks | None = None
     artifacts_across_repositories: bool = False
     find_fault: FindFault = find_no_fault
@@ -227,6 +228,7 @@ class RunningTasks:
             caches=lambda: self.replica.coterie.caches,
             fetch=fetch,
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
+            publish=lambda cache: self.record_save(Saved(task.run, task.task, task.claim, (cache,))),
         )
 
     def _find_artifacts(self, task: StartTask, name: str) -> tuple[Artifact, ...]:

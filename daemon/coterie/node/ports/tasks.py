@@ -48,6 +48,10 @@ class ArtifactStore(Protocol):
         """
         ...
 
+    async def publish_cache(self, cache: Cache) -> None:
+        """Let other jobs see an added cache now, even if the attempt never finishes. May raise UserError."""
+        ...
+
     def put_file(self, path: Path) -> Cid:
         """Store a file durably, using constant memory, and return its CID."""
         ...

@@ -196,6 +196,13 @@ class RunQueries:
                 return None if spec.deferred else state.claim
         return None
 
+    def list_valid_claims(self, run: Run, task: str) -> list[ClaimRecord]:
+        """Return the valid claims of a task. Each supersedes those before it."""
+        return run.list_valid_claims(task, self._state.authority)
+
+    def has_saved_state(self, run: Run, task: str) -> bool:
+        return run.find_last_saving_attempt(task, self._state.authority) > 0
+
     def describe_attempt(self, run: Run, claim: ClaimRecord) -> StartTask:
         """Return the inputs with which the author of a claim runs its task."""
         return describe_attempt(self._state, run, claim)

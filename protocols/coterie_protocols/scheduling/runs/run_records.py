@@ -16,6 +16,7 @@ from coterie_protocols.clock.ops import (
     Op,
     Release,
     RunId,
+    Saved,
     Submit,
     TaskSpec,
 )
@@ -50,7 +51,9 @@ from coterie_protocols.scheduling.tasks.task import (
     build_claim_record,
     build_digest_value,
     find_discarded_claims,
+    find_last_saving_attempt,
     is_released,
+    list_valid_claims,
     resolve,
 )
 from coterie_protocols.scheduling.tasks.task_graph import NO_TASKS, TaskGraph, expand_tasks
@@ -69,6 +72,8 @@ def get_run_id(event: Event, index: int) -> RunId | None:
     op = event.ops[index]
     if isinstance(op, Submit):
         return compute_run_id(event.cid, index)
+    if isinstance(op, Saved) and op.has_state:
+        return op.run
     return op.run if isinstance(op, Claim | Release | Done | Expand | Cancel | Decision | Discard) else None
 
 
@@ -152,6 +157,7 @@ class RunRecords(DroppableRecords):
             ops += [(claim.header, claim.op) for claim in record.claims.values()]
             ops += [(done.header, done.op) for done in record.dones.values()]
             ops += [*record.releases.values(), *record.expands.values(), *record.discards.values()]
+            ops += record.saves.values()
         ops += [(decision.header, decision.op) for decision in self._decision_records]
         submission = self.submission
         self._init_records()
@@ -185,7 +191,7 @@ class RunRecords(DroppableRecords):
             yield from (claim.header for claim in record.claims.values())
             yield from (done.header for done in record.dones.values())
             yield from (header for header, _ in (*record.releases.values(), *record.expands.values()))
-            yield from (header for header, _ in record.discards.values())
+            yield from (header for header, _ in (*record.discards.values(), *record.saves.values()))
         yield from (decision.header for decision in self._decision_records)
 
     def apply(self, header: Header, index: int, op: Op, clock: CausalOrder) -> None:
@@ -205,6 +211,9 @@ class RunRecords(DroppableRecords):
                 self.add_cancel(header, op)
             case Discard() if op.run == self.id:
                 self._get_record(op.task).discards[header.cid] = (header, op)
+                self._invalidate_task(op.task)
+            case Saved(has_state=True) if op.run == self.id:
+                self._get_record(op.task).saves[header.cid] = (header, op)
                 self._invalidate_task(op.task)
             case Decision() if op.run == self.id:
                 self._decision_records.append(DecisionRecord(header, op))
@@ -435,6 +444,14 @@ class RunRecords(DroppableRecords):
         record = self._records.get(task)
         return () if record is None else tuple(record.claims.values())
 
+    def list_valid_claims(self, task: str, authority: Authority) -> list[ClaimRecord]:
+        """Return the valid claims of a task. Each supersedes those before it."""
+        return list_valid_claims(self._records.get(task, TaskRecord()), authority)
+
+    def find_last_saving_attempt(self, task: str, authority: Authority) -> int:
+        """Return the last attempt of a task that has saved new state, or 0."""
+        return find_last_saving_attempt(self._records.get(task, TaskRecord()), authority)
+
     def get_claim_outcome(
         self, claim: ClaimRecord, authority: Authority
     ) -> tuple[DoneRecord | None, tuple[Header, Release] | None]:
@@ -461,12 +478,15 @@ class RunRecords(DroppableRecords):
     def get_kill_reports(self, task: str, authority: Authority) -> list[Header]:
         """Return the events in which members report that their daemon was killed while running the task.
 
-        The oldest event comes first.
+        The oldest event comes first. An attempt that saved new state clears its own report and all earlier ones.
         """
         record = self._records.get(task)
         releases = () if record is None else record.releases.values()
         reports = [(header, op.claim) for header, op in releases if op.stopped and authority.had_role(header, "work")]
-        claims = {claim.cid: claim.author for claim in self.get_claims(task)} if reports else {}
+        if not reports:
+            return []
+        cleared = self.find_last_saving_attempt(task, authority)
+        claims = {claim.cid: claim.author for claim in self.get_claims(task) if claim.op.attempt > cleared}
         headers = [header for header, claim in reports if claims.get(claim) == header.author]
         return sorted(headers, key=lambda header: (header.lamport, header.cid))
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from coterie_protocols.clock.decisions import Discard, Ending
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import ATTEMPT_MAX, Claim, Done, Expand, Release, Status, TaskSpec
+from coterie_protocols.clock.ops import ATTEMPT_MAX, Claim, Done, Expand, Release, Saved, Status, TaskSpec
 from coterie_protocols.encoding import Cid, Value
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.claims.assignment import compute_claim_order
@@ -63,6 +63,7 @@ class TaskRecord:
     dones: dict[Cid, DoneRecord] = field(default_factory=dict[Cid, DoneRecord])
     expands: dict[Cid, tuple[Header, Expand]] = field(default_factory=dict[Cid, tuple[Header, Expand]])
     discards: dict[Cid, tuple[Header, Discard]] = field(default_factory=dict[Cid, tuple[Header, Discard]])
+    saves: dict[Cid, tuple[Header, Saved]] = field(default_factory=dict[Cid, tuple[Header, Saved]])
 
 
 Phase = Literal["open", "claimed", "ended"]
@@ -110,32 +111,37 @@ def resolve(
 
     If the holder loses the `work` role, the next attempt opens. If `once` is set, the task is marked as lost instead.
     A claim of ATTEMPT_MAX counts as released, because no claim could supersede it. With `excuses`, the releases
-    of unfit members do not count toward ATTEMPTS_LOST_MAX.
+    of unfit members do not count toward ATTEMPTS_LOST_MAX, and an attempt that saved new state resets the count.
     """
     attempts = _find_valid_claims(record, authority)
     discarded = find_discarded_claims(record, authority)
     best_done = _find_winning_results(record, attempts, discarded, authority)
     task_state, failures, previous = OPEN, 0, None
+    saving_attempts = _find_saving_attempts(record, authority) if excuses else set[int]()
     excused = 0
+    forgiven = 0
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
         done, is_final = best_done.get(attempt), attempt == ATTEMPT_MAX
         released = done is None and (is_final or winner.cid in discarded or is_released(record, winner, authority))
+        if released and excuses and any(release.unfit for release in _list_releases(record, winner, authority)):
+            excused = min(excused + 1, ATTEMPTS_EXCUSED_MAX)
         if done is not None:
             if done.op.status != "failure" or failures >= retries or is_final:
                 return TaskAttemptState("ended", attempt, record.claims[done.op.claim], done, failures)
             failures += 1
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures)
         elif released or not authority.has_role(winner.author, "work"):
-            if excuses and any(release.unfit for release in _list_releases(record, winner, authority)):
-                excused = min(excused + 1, ATTEMPTS_EXCUSED_MAX)
-            lost_attempts = attempt - failures - excused
-            is_last = lost_attempts >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
+            lost_attempts = attempt - failures - excused - forgiven
+            is_exhausted = lost_attempts >= ATTEMPTS_LOST_MAX and attempt not in saving_attempts
+            is_last = is_final or is_exhausted or (once and not released and attempt == max(attempts))
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures, lost=is_last)
             if task_state.lost:
                 return task_state  # the loss is permanent: later claims must not revive the task
         else:
             task_state = TaskAttemptState("claimed", attempt, winner, None, failures)
+        if attempt in saving_attempts:
+            forgiven = attempt - failures - excused
         previous = winner
     return task_state if previous is not None else OPEN
 
@@ -151,6 +157,26 @@ def _find_valid_claims(record: TaskRecord, authority: "Authority") -> dict[int, 
         if has_predecessor and not is_duplicate and authority.had_role(claim.header, "work"):
             valid[claim.cid] = claim
     return {attempt: claims for attempt, claims in attempts.items() if claims}
+
+
+def list_valid_claims(record: TaskRecord, authority: "Authority") -> list[ClaimRecord]:
+    """Return the valid claims by attempt. The holding claim of an attempt follows its rivals."""
+    return [
+        claim
+        for rivals in _find_valid_claims(record, authority).values()
+        for claim in sorted(rivals.values(), key=lambda claim: (claim.order, claim.cid), reverse=True)
+    ]
+
+
+def _find_saving_attempts(record: TaskRecord, authority: "Authority") -> set[int]:
+    savers = {(op.claim, header.author) for header, op in record.saves.values() if authority.had_role(header, "work")}
+    if not savers:
+        return set()
+    return {claim.op.attempt for claim in list_valid_claims(record, authority) if (claim.cid, claim.author) in savers}
+
+
+def find_last_saving_attempt(record: TaskRecord, authority: "Authority") -> int:
+    return max(_find_saving_attempts(record, authority), default=0)
 
 
 def _find_winning_results(

@@ -141,6 +141,7 @@ def _parse_options(value: object) -> RunOptions:
         name_style=fields.text("name_style") if fields.has("name_style") else "",
         images=values.parse_string_map(fields, "images") if fields.has("images") else {},
         has_pattern_secrets=fields.has("pattern_secrets") and fields.flag("pattern_secrets"),
+        has_state=fields.has("state") and fields.flag("state"),
     )
 
 

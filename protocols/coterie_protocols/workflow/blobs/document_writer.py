@@ -67,6 +67,7 @@ def _serialize_options(options: RunOptions) -> JsonObject:
         **({"name_style": options.name_style} if options.name_style else {}),
         **({"images": _serialize_string_map(options.images)} if options.images else {}),
         **({"pattern_secrets": True} if options.has_pattern_secrets else {}),
+        **({"state": True} if options.has_state else {}),
     }
 
 

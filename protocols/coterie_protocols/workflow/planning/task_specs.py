@@ -41,6 +41,7 @@ from coterie_protocols.workflow.planning.job_images import (
 from coterie_protocols.workflow.planning.job_names import format_job_name
 from coterie_protocols.workflow.planning.matrix_jobs import DEFERRED
 from coterie_protocols.workflow.planning.run_options import matches_matrix, will_run
+from coterie_protocols.workflow.planning.state_jobs import has_state, reserve_for_state, reserve_placeholder
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.syntax.action_reference import iter_action_names
 from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
@@ -87,6 +88,8 @@ def build_task_specs(
             task = _build_whole_run_task(replace(plan, jobs=jobs))
             images = options.images.values() if has_unknown_labels(plan) else list_job_images(task.labels, options)
             task = require_images(reserve_for_options(task, replace(options, images={})), images)
+            if options.has_state:
+                task = reserve_for_state(task)
             needs_current_release = not options.has_rules_v3 and _find_affected_jobs(plan, options)
             return (_require_current_release(task) if needs_current_release else task,)
         case _:
@@ -133,6 +136,8 @@ def build_matrix_tasks(
 
 
 def _complete_tasks(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:
+    if options.has_state:
+        tasks = list(map(reserve_placeholder, tasks))
     is_reserved = options.images or options.has_pattern_secrets
     return _limit_names([reserve_for_options(task, options) for task in tasks] if is_reserved else tasks, options)
 
@@ -165,6 +170,8 @@ def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
     task = _apply_options(build_task_spec(job), job, options)
     if _is_split(job, options):
         return split_call(task)
+    if has_state(job) and not task.deferred:
+        task = reserve_for_state(task)
     # Any machine can evaluate the `if` of a job that will not run, and record why it was skipped.
     return (task if will_run(job, options) else replace(task, labels=(), group=None, omitted=True),)
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
-from coterie_protocols.clock.ops import RULES_V2, RULES_V3, TASKS_MAX, Status, TaskSpec
+from coterie_protocols.clock.ops import ATTEMPT_MAX, RULES_V2, RULES_V3, TASKS_MAX, Saved, Status, TaskSpec
 from coterie_protocols.clock.submission import RULES_V4, RULES_V5
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
@@ -313,4 +313,27 @@ def test_success_touches_only_affected_tasks(tasks: list[TaskSpec], concerned: l
 def test_the_releases_of_an_unfit_machine_do_not_count_in_new_runs(rules: int, attempts: int, status) -> None:
     case = Case(rules=rules)
     case.lose("t", attempts, unfit=True)
+    assert case.view("t").status == status
+
+
+@pytest.mark.parametrize(
+    ("rules", "author", "saving", "attempts", "status"),
+    [
+        (RULES_V5, 2, {5}, 4 + ATTEMPTS_LOST_MAX, None),
+        (RULES_V5, 2, {5}, 5 + ATTEMPTS_LOST_MAX, "failure"),
+        (RULES_V5, 2, {ATTEMPTS_LOST_MAX}, ATTEMPTS_LOST_MAX, None),
+        (RULES_V5, 1, {5}, ATTEMPTS_LOST_MAX, "failure"),
+        (RULES_V4, 2, {5}, ATTEMPTS_LOST_MAX, "failure"),
+        (RULES_V5, 2, range(0, ATTEMPT_MAX + 1, 10), ATTEMPT_MAX, "failure"),
+    ],
+)
+def test_state_that_its_holder_saved_resets_the_lost_attempts(rules, author, saving, attempts, status) -> None:
+    case = Case(rules=rules)
+    held = None
+    for attempt in range(1, attempts + 1):
+        held = case.pen.write(2, claim(case.id, "t", attempt, held))
+        if attempt in saving:
+            case.pen.write(author, Saved(case.id, "t", held.cid, has_state=True))
+        case.pen.write(2, release(case.id, held, task="t", attempt=attempt))
+    case.catch_up()
     assert case.view("t").status == status

@@ -4,6 +4,7 @@ Source: actions/runner, src/Runner.Worker/ActionRunner.cs and Handlers/Composite
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, assert_never, cast
 
@@ -58,7 +59,7 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
         if own_commit:
             trace.record_own_commit(own_commit, step.job.config.submission)
             inputs["ref"] = interpolate(own_commit, step.contexts)  # `step.render` would make the ID an input
-        await run_built_in(step, definition, inputs)
+        await run_built_in(step, _bind_feature(step, key, definition), inputs)
         return
     _warn_about_usage(step, definition)
     if not isinstance(reference, ImageAction):  # a bare image does not declare its inputs
@@ -79,6 +80,20 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
             await run_docker(step, definition.runs, action.directory, inputs)
         case _:
             assert_never(definition.runs)
+
+
+def _bind_feature(step: StepContext, key: str, declared: BuiltInAction) -> BuiltInAction:
+    """Return the action with the implementation of a feature, if one has it. Raise JobStepFailed if it cannot start."""
+    implementation = step.job.resources.find_feature_action(key)
+    if implementation is None:
+        return declared
+    job = step.job.running_job
+    if step.scope.path:  # the job's plan must show it, or an older release could claim the job
+        raise JobStepFailed(f"{key} cannot be part of a composite action; make it a step of the job")
+    if key in job.actions:
+        raise JobStepFailed(f"a job can use {key} only once")
+    job.actions.add(key)
+    return replace(declared, main=lambda call: implementation(call, job))
 
 
 def evaluate_inputs(

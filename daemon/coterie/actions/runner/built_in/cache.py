@@ -163,6 +163,7 @@ async def _pack(call: ActionCall, key: str) -> bool:
     with call.exchange.consume(archive_name) as file:
         blob = await trio.to_thread.run_sync(call.store.put_file, file)
         call.store.add_cache(cache := Cache(key, version, scope, blob, file.stat().st_size))
+    await call.store.publish_cache(cache)
     request_cache(call, cache, compression, call.state.get(_BLOB_STATE, ""))
     call.write(f"Cache saved with key: {key}")
     return True

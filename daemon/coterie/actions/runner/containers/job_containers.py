@@ -149,6 +149,9 @@ class JobContainers:
         with self._sampling:
             await factory.usage.run(factory.client.engine)
 
+    def is_open(self) -> bool:
+        return self._factory is not None
+
     def take_usage(self) -> tuple[int, int]:
         """Return the containers' CPU time in milliseconds and their peak memory in bytes since the previous call."""
         return (0, 0) if self._factory is None else self._factory.usage.take()

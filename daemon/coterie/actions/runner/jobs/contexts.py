@@ -79,6 +79,8 @@ class JobAttempt:
     """The person who asked for this rerun or dispatch, or else the member that asked for this rerun."""
     source: Cid | None = None
     """The blob of the source tree."""
+    claimed_task: str = ""
+    """The task that `claim` is for. If that is a whole run, `task` is the ID of one of its jobs."""
 
     @classmethod
     def from_task(cls, task: "StartTask", submitter: str = "", requesters: str = "") -> "JobAttempt":
@@ -88,6 +90,7 @@ class JobAttempt:
             task=task.task,
             attempt=task.attempt,
             claim=task.claim,
+            claimed_task=task.task,
             source=task.source,
             needs=task.needs,
             ancestors=task.ancestors,

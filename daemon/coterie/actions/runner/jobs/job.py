@@ -4,6 +4,7 @@ Source: actions/runner, src/Runner.Worker/{StepsRunner,JobRunner,JobExtension}.c
 """
 
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final
 
@@ -11,6 +12,7 @@ import trio
 
 from coterie.actions.runner.containers.spec import evaluate_container, evaluate_services
 from coterie.actions.runner.jobs.contexts import JobConfig, build_github_context
+from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.job_state import JobResources, JobRuntimeState
 from coterie.actions.runner.jobs.runner_settings import JobLimits
@@ -55,13 +57,17 @@ class JobRun:
             from coterie.actions.runner.debug.job_debugger import JobDebugger  # lazy: few runs are debugged
 
             self._debugger = JobDebugger(state, self._job.job, uses, state.resources.debugger)
-        async with trio.open_nursery() as nursery:
+        async with AsyncExitStack() as cleanup, trio.open_nursery() as nursery:
+            running = RunningJob(state.config.task, nursery, cleanup, state.write, state.resources.containers.is_open)
+            state.running_job = running
             steps = trio.CancelScope()
             nursery.start_soon(self._watch_for_cancellation, minutes, steps)
             with steps:
                 async with trio.open_nursery() as background:
                     state.background = BackgroundSteps(background)
                     await self._run_steps(uses)
+            running.has_finished_steps = True
+            running.has_succeeded = state.progress == "success"
             nursery.cancel_scope.cancel()
         outcome = self._build_outcome()
         outcome.environment_url = self._evaluate_environment_url()
@@ -135,7 +141,7 @@ class JobRun:
         with state.timeouts.limit(minutes * 60), cancellation.interruptible():
             await trio.sleep_forever()
         if cancellation.reason is None:
-            state.error(f"The job has exceeded the maximum execution time of {minutes:g} minutes.")
+            state.error(self._explain_timeout(minutes))
             state.cancel(format_timeout(minutes))
         else:
             state.write(f"The job was cancelled: {cancellation.reason}")
@@ -143,6 +149,14 @@ class JobRun:
         await trio.sleep(self._limits.cancelled_s)
         state.error(f"The remaining steps did not finish within {self._limits.cancelled_s:.0f} s of the cancellation.")
         steps.cancel()
+
+    def _explain_timeout(self, minutes: float) -> str:
+        task = self._state.config.task
+        command = f"rerun --failed {task.run}" if task.owners else f"run --resume {task.run}"
+        return (
+            f"The job has exceeded the maximum execution time of {minutes:g} minutes. "
+            f"Raise `timeout-minutes`, or run it again with any state that it has saved: coterie {command}"
+        )
 
     def _build_outcome(self) -> JobOutcome:
         state = self._state

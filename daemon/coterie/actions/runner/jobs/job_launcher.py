@@ -219,6 +219,7 @@ class JobLauncher:
                     debugger=request.debugger,
                     is_strict=is_strict,
                     spares=self.spares.for_job(config, request.job.id, isolation, request.cache_access),
+                    find_feature_action=request.find_feature_action,
                 )
                 try:
                     outcome = await JobRun(config, request.job, tools, settings.limits).run()

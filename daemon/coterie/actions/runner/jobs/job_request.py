@@ -9,6 +9,7 @@ from coterie.actions.runner.jobs.cancellation import Cancellation
 from coterie.actions.runner.jobs.contexts import (
     JobConfig,
 )
+from coterie.actions.runner.jobs.feature_actions import FindFeatureAction, find_no_action
 from coterie.actions.runner.output.step_records import StepResult, ignore_step_result
 from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
@@ -46,3 +47,4 @@ class JobRequest:
     """The image that the job runs in. `JobRunner` sets it."""
     no_image_reason: str = ""
     """Why the job runs without the image of its label. `JobRunner` sets it."""
+    find_feature_action: FindFeatureAction = find_no_action

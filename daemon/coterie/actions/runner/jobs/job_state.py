@@ -21,6 +21,7 @@ from coterie.actions.runner.jobs.contexts import (
     build_default_variables,
     build_fixed_variables,
 )
+from coterie.actions.runner.jobs.feature_actions import FindFeatureAction, RunningJob, find_no_action
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.jobs.value_budget import ValueBudget
 from coterie.actions.runner.output.masks import MaskedLog, Masker
@@ -76,6 +77,7 @@ class JobResources:
     debugger: "Debugger | None" = None
     is_strict: bool = False
     spares: JobSpares | None = None
+    find_feature_action: FindFeatureAction = find_no_action
 
 
 class JobRuntimeState:
@@ -107,6 +109,8 @@ class JobRuntimeState:
         """The job's top-level action steps in start order. Their `post` stages run in reverse order."""
         self.background: BackgroundSteps
         """The job's background steps. Set only while steps are running."""
+        self.running_job: RunningJob
+        """What the actions of features get. Set only while steps are running."""
         self.timeouts = Timeouts()
         self.reports = ReportSearch(config.workspace, config.shard.suite if config.shard else "")
         self.missing_share = ""
@@ -321,6 +325,9 @@ class GuardedArtifactStore:
         self._trace.saved.append(cache)
         self._store.add_cache(cache)
         self._trace.unfinished_saves.discard((cache.key, cache.version))
+
+    async def publish_cache(self, cache: Cache) -> None:
+        await self._store.publish_cache(cache)
 
     def put_file(self, path: Path) -> Cid:
         return self._store.put_file(path)

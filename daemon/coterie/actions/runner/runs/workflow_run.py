@@ -10,6 +10,7 @@ import trio
 
 from coterie.actions.runner.jobs.cancellation import Cancellation
 from coterie.actions.runner.jobs.contexts import JobAttempt, JobConfig
+from coterie.actions.runner.jobs.feature_actions import FindFeatureAction, find_no_action
 from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.job_runner import JobRunner
@@ -78,6 +79,7 @@ class RunExecutionRequest:
     reuse: "JobReuse | None" = None
     competes: Callable[[MatrixJob], bool] = lambda _: True
     is_single_job: bool = False
+    find_feature_action: FindFeatureAction = find_no_action
 
 
 class WorkflowRun(JobEvaluator):
@@ -166,6 +168,7 @@ class WorkflowRun(JobEvaluator):
             debugger=self._request.debugger,
             api=self._request.api,
             tokens=self._request.tokens,
+            find_feature_action=self._request.find_feature_action,
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:

@@ -39,6 +39,8 @@ _RANGE_START: Final = re.compile(r"bytes (\d+)-")
 _Key = tuple[str, str]
 
 
+EARLY_MAX: Final = 4
+"""The first caches of a job count as large, so that they are published at once. Only compilers save many more."""
 SMALL_MAX: Final = 8
 LARGE_MAX: Final = 16
 """The maximum numbers of small and large caches that a job stores individually. Other caches go into a pack.
@@ -94,10 +96,12 @@ class CacheService:
             await self._store_file(cache, file)
             file.unlink()
 
-    async def _store_file(self, cache: Cache, file: Path) -> None:
+    async def _store_file(self, cache: Cache, file: Path) -> Cache:
         size = os.path.getsize(file)  # noqa: ASYNC240  # stat on a local file is fast
         blob = await trio.to_thread.run_sync(self._store.put_file, file)
-        self._store.add_cache(replace(cache, blob=blob, size_bytes=size))
+        stored = replace(cache, blob=blob, size_bytes=size)
+        self._store.add_cache(stored)
+        return stored
 
     # -- version 2 ------------------------------------------------------------------------------------------------
 
@@ -185,11 +189,11 @@ class CacheService:
             size = os.path.getsize(file)  # noqa: ASYNC240  # stat on a local file is fast
             async with self._pack_lock:
                 is_large = size > SMALL_BYTES_MAX and self._large_count < LARGE_MAX
-                if not is_large and self._pack.has_capacity(size):
+                if not is_large and self._large_count >= EARLY_MAX and self._pack.has_capacity(size):
                     await trio.to_thread.run_sync(self._pack.add, self._build_cache(key), FilePart(file, 0, size))
                     return
                 self._large_count += 1
-            await self._store_file(self._build_cache(key), file)
+            await self._store.publish_cache(await self._store_file(self._build_cache(key), file))
         except UserError as error:
             raise ToolkitHttpError(400, "failed_precondition", error.message) from None
         finally:

@@ -22,8 +22,10 @@ from coterie.actions.sandbox.processes.client import (
     Exit,
     SupervisorClient,
     SupervisorLost,
+    Suspended,
 )
 from coterie.actions.sandbox.processes.connection import SupervisorSocket
+from coterie_protocols.errors import TryLater
 
 __all__ = [
     "CannotStart",
@@ -37,6 +39,8 @@ __all__ = [
     "job_processes",
 ]
 
+SUSPEND_S_MAX: Final = 10.0
+SUSPEND_POLL_S: Final = 0.001
 HANGUP_GRACE_S: Final = 1.0
 """How long a user's command has to exit after SIGHUP. It is short, because the job is waiting to continue."""
 
@@ -127,7 +131,8 @@ class JobProcesses:
         self._supervisor = supervisor
         self._readers = readers
         self._grace = grace
-        self._kill_switch = kill_switch
+        self.kill_switch = kill_switch
+        self._suspension = trio.Lock()
         self.orphans_killed = 0
 
     async def send_paths(self, final: Confinement) -> None:
@@ -154,8 +159,33 @@ class JobProcesses:
             raise NotConfined(self._client.sandbox_error)
         return state.get_exit()
 
+    @asynccontextmanager
+    async def suspend(self) -> AsyncGenerator[Suspended]:
+        """Keep all processes stopped, and start no new ones, within the block. Raise TryLater or SupervisorLost."""
+        async with self._suspension:
+            try:
+                yield await self._stop_all()
+            finally:
+                with trio.CancelScope(shield=True):
+                    await self._client.resume()
+
+    async def _stop_all(self) -> Suspended:
+        deadline = trio.current_time() + SUSPEND_S_MAX
+        while trio.current_time() < deadline:
+            if suspended := await self._client.advance_suspension():
+                return suspended
+            await trio.sleep(SUSPEND_POLL_S)
+        raise TryLater(
+            f"a process of the job did not stop within {SUSPEND_S_MAX:g} s",
+            "it may be waiting for a slow disk, or belong to another user",
+        )
+
+    async def _spawn(self, roles: str, descriptors: list[int], command: JobCommand) -> Command:
+        async with self._suspension:
+            return await self._client.spawn(roles, descriptors, command.argv, command.env, command.cwd)
+
     async def _run_with_streams(self, command: JobCommand, streams: StandardStreams) -> Command:
-        state = await self._client.spawn(streams.roles, streams.descriptors, command.argv, command.env, command.cwd)
+        state = await self._spawn(streams.roles, streams.descriptors, command)
         streams.close()
         try:
             await self._client.wait(state)
@@ -173,7 +203,7 @@ class JobProcesses:
         state: Command | None = None
         try:
             try:
-                state = await self._client.spawn("m", [write_end], command.argv, command.env, command.cwd)
+                state = await self._spawn("m", [write_end], command)
             finally:
                 os.close(write_end)
             await self._wait_for_exit(state, output)
@@ -218,7 +248,7 @@ class JobProcesses:
             await output.read()
 
     async def _terminate(self, state: Command, command: JobCommand, waits_s: Mapping[signal.Signals, float]) -> None:
-        with self._kill_switch.allow_grace():
+        with self.kill_switch.allow_grace():
             for number, wait_s in waits_s.items():
                 await trio.lowlevel.checkpoint_if_cancelled()  # sending a signal is not a cancellation point
                 if command.send_signal is None:

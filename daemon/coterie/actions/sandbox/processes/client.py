@@ -71,6 +71,17 @@ class SupervisorLost(Exception):
     """The supervisor was killed. The processes that it supervised have been killed too."""
 
 
+@dataclass(frozen=True, slots=True)
+class Suspended:
+    """Stopped processes. A write through memory need not update the times of their `mapped_files`."""
+
+    mapped_files: frozenset[int] | None
+    """The inodes, or None if any file may be mapped."""
+
+    def may_have_mapped(self, inode: int) -> bool:
+        return self.mapped_files is None or inode in self.mapped_files
+
+
 @dataclass(slots=True)
 class Command:
     """The state of one command, as its supervisor has reported it so far."""
@@ -84,6 +95,7 @@ class Command:
     """The description of the limit that the job exceeded while this command was running."""
     is_being_killed: bool = False
     killed_count: int = 0
+    suspended: Suspended | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -166,6 +178,19 @@ class SupervisorClient:
         await self.wait(request)
         if isinstance(request.error, CannotStart):
             raise CannotStart(f"cannot open port {job_port} in the job's network: {request.error}")
+
+    async def advance_suspension(self) -> Suspended | None:
+        """Stop more processes, and return None unless all are stopped now. Raise SupervisorLost."""
+        id_ = next(self._ids)
+        await self._request("suspend", id_)
+        request = self._track(Command(id_))
+        await self.wait(request)
+        if request.error is not None:
+            raise request.error
+        return request.suspended
+
+    async def resume(self) -> None:
+        await self._request("resume")
 
     async def wait(self, command: Command) -> None:
         """Wait until a command has exited or failed to start."""
@@ -263,8 +288,11 @@ class SupervisorClient:
                 command.exit = Exit.from_wait_status(status)
                 command.has_leftovers = has_leftovers
                 self._had_leftovers |= has_leftovers
-            case ("opened", _):
+            case ("opened" | "suspending", _):
                 command.exit = Exit(0)
+            case ("suspended", _, mapped_files):
+                command.exit = Exit(0)
+                command.suspended = Suspended(mapped_files)
             case ("failed", _, str(reason)):
                 command.error = CannotStart(reason)
             case ("killed", _, int(killed_count)):

@@ -86,6 +86,19 @@ def read_process_state(pid: int) -> tuple[int, int] | None:
     return None if is_dead else (int(fields[1]), int(fields[3]))
 
 
+def is_stopped(pid: int) -> bool:
+    """Return whether no thread of a process can run. One that is still in a system call is not stopped yet."""
+    try:
+        for thread in _list_proc_dir(f"{pid}/task"):
+            with open_proc_file(f"{pid}/task/{thread}/stat") as file:
+                state = file.read1(1024).rpartition(b")")[2].split(None, 1)[0]
+            if state not in (b"T", b"t", b"Z", b"X"):
+                return False
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return False
+    return True
+
+
 def find_owner(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int | None:
     """Return the owner of the nearest ancestor in `owners`, or UNKNOWN. Return None if `pid` is not a descendant."""
     current_pid = os.getpid()

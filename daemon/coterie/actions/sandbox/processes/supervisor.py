@@ -16,10 +16,12 @@ IDs. Requests:
 - ("signal", id, number): signal a command's process group.
 - ("kill", id): kill all of a command's processes, or those of every command if `id` is ALL.
 - ("open", id, port, job_port): forward `job_port` in the job's private network to `port` on the host's 127.0.0.1.
+- ("suspend", id): take one step toward stopping all processes. ("resume",) lets them continue.
 
 Replies:
 
 - ("failed", id, text), ("killed", id, count) and ("opened", id).
+- ("suspending", id), or ("suspended", id, mapped_files) once all processes are stopped. See `suspension.py`.
 - ("exited", id, status, has_leftovers): `status` is from waitpid(2). If `has_leftovers` is true, the command left
   processes running, and the engine must request a kill.
 - ("used", ALL, cpu_ms, peak_memory): the resources that a job's processes used since the previous report. It precedes
@@ -58,6 +60,7 @@ from coterie.actions.sandbox.processes.process_table import (
     read_tracked_command,
     try_signal,
 )
+from coterie.actions.sandbox.processes.suspension import Suspension
 from coterie.actions.sandbox.processes.system_calls import become_subreaper, close_descriptors, open_sigchld_fd
 
 MESSAGE_BYTES_MAX = 64 * 1024
@@ -108,6 +111,7 @@ class Supervisor:
         self._orphans: dict[int, int] = {}  # PID of an adopted child -> ID of the command that started it
         self._killing: dict[int, tuple[float, set[int]]] = {}
         self._children = open_children_file()
+        self._suspension = Suspension()
         self._cpu_s = 0.0
         self._largest_process_bytes = 0
 
@@ -173,6 +177,10 @@ class Supervisor:
                     self._killing[id_] = time.monotonic() + KILL_S_MAX, set()
                 case ("open", id_, port, job_port):
                     self._open_port(id_, port, job_port)
+                case ("suspend", id_):
+                    self._suspend(id_)
+                case ("resume",):
+                    self._suspension.end()
                 case _:
                     raise ValueError(f"unknown request: {request!r}")
         finally:
@@ -210,6 +218,12 @@ class Supervisor:
     def _signal(self, id_: int, number: int) -> None:
         if (pid := self._pids.get(id_)) is not None:
             try_signal(-pid, number)
+
+    def _suspend(self, id_: int) -> None:
+        if self._suspension.advance():
+            self._reply(("suspended", id_, self._suspension.list_mapped_files()))
+        else:
+            self._reply(("suspending", id_))
 
     def _open_port(self, id_: int, port: int, job_port: int) -> None:
         try:
@@ -326,7 +340,7 @@ class Supervisor:
         if self._limits is not None:
             self._limits.close()
 
-    def _reply(self, message: tuple[str | int, ...]) -> None:
+    def _reply(self, message: tuple[str | int | frozenset[int] | None, ...]) -> None:
         try:
             self._engine.send(marshal.dumps(message))
         except (BrokenPipeError, ConnectionResetError):

@@ -1,0 +1,42 @@
+"""The hook through which a feature implements an action that stays active for the rest of its job."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import trio
+
+from coterie.actions.runner.jobs.contexts import JobAttempt
+
+if TYPE_CHECKING:
+    from coterie.actions.runner.built_in.action import ActionCall
+
+
+@dataclass(slots=True)
+class RunningJob:
+    """A job whose steps have started.
+
+    `nursery` is cancelled when the steps have finished, or when the task is stopped. `cleanup` runs after that in both
+    cases, while the workspace still exists. `write` adds a line to the log that belongs to no step.
+    """
+
+    attempt: JobAttempt
+    nursery: trio.Nursery
+    cleanup: AsyncExitStack
+    write: Callable[[str], None]
+    has_containers: Callable[[], bool]
+    actions: set[str] = field(default_factory=set[str])
+    """The features' actions that it has started."""
+    has_finished_steps: bool = False
+    has_succeeded: bool = False
+
+
+FeatureAction = Callable[["ActionCall", RunningJob], Awaitable[None]]
+"""Runs the step. Raises ActionFailed to fail it."""
+FindFeatureAction = Callable[[str], FeatureAction | None]
+"""Returns the implementation of an action, given its `owner/repository`."""
+
+
+def find_no_action(key: str) -> None:
+    """Return None. The default for a runner without features."""

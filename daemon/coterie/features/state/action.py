@@ -1,0 +1,138 @@
+"""The step `coterie/state`: checks its inputs, restores the directory, and arranges for it to be saved."""
+
+import os
+import socket
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_input, get_required_input
+from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINER_PYTHON
+from coterie.actions.runner.built_in.helper_process import generate_file_name
+from coterie.actions.runner.jobs.contexts import build_needs_context
+from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.actions.sandbox.untrusted_files import create_temporary_tree
+from coterie.features.state import request
+from coterie.features.state.database import StateDatabase
+from coterie.features.state.keeper import Keeper
+from coterie.features.state.saver import CONTAINERS_HINT, CONTAINERS_PROBLEM, Saver
+from coterie.features.state.saves import hash_json
+from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie.formats.quantities import parse_duration_s
+from coterie.system.disk import DISK_FULL_ERRNOS, DISK_FULL_HINT, DiskFailed, translate_disk_errors
+from coterie.system.locations import shorten_socket_path
+from coterie_protocols.errors import BadMessage
+from coterie_protocols.names import STATE_ACTION
+
+INTERVAL_S_MIN: Final = 1.0
+_CONTAINER_COMMAND: Final = f'#!/bin/sh\nexec {CONTAINER_PYTHON} -I -m {request.__name__} "$@"\n'
+
+
+def identify_job(job: RunningJob) -> str:
+    """A job whose needs gave it other results does other work, so it has another state."""
+    return hash_json([job.attempt.task, build_needs_context(job.attempt.needs)])
+
+
+async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> None:
+    """Raise ActionFailed, or UserError if another machine should try."""
+    if "name" in call.inputs:
+        raise ActionFailed("state does not pass from one run to the next; remove the input `name`")
+    interval_s = _read_interval(call, job)
+    path = _read_path(call)
+    _refuse_later_checkout(call, path)
+    root = call.workspace.root
+    names = path.relative_to(root).parts
+    directory = StateDirectory(root, names, trio.from_thread.check_cancelled, is_shared=job.has_containers())
+    try:
+        directory.create()
+    except OSError as error:
+        problem = f"cannot create the directory {get_input(call, 'path')}: {error.strerror}"
+        raise ActionFailed(f"{problem}; no part of `path` may be a file or a link") from None
+    outcome = await keeper.restore(partial(_unpack, directory), call.write)
+    call.write(outcome.message)
+    if outcome.warning:
+        call.warn(outcome.warning)
+    call.outputs["restored"] = str(outcome.is_new).lower()
+    # Saving starts only now. After a failed restore, it would replace the state by an empty one.
+    saver = Saver(keeper, directory, call.processes, job)
+    listener = await job.cleanup.enter_async_context(_listen(call))
+    job.nursery.start_soon(saver.serve, listener)
+    if interval_s is not None:
+        job.nursery.start_soon(saver.save_periodically, interval_s)
+        job.cleanup.push_async_callback(saver.finish)
+
+
+def _read_interval(call: ActionCall, job: RunningJob) -> float | None:
+    text = get_input(call, "every")
+    if not text:
+        return None
+    try:
+        interval_s = parse_duration_s(text)
+    except ValueError as error:
+        raise ActionFailed(f"`every` {error}") from None
+    if interval_s < INTERVAL_S_MIN:
+        raise ActionFailed(f"`every` must be at least {INTERVAL_S_MIN:g}s")
+    if job.has_containers():
+        raise ActionFailed(f"{CONTAINERS_PROBLEM}; {CONTAINERS_HINT}")
+    return interval_s
+
+
+def _read_path(call: ActionCall) -> Path:
+    """Return the directory's path on the host."""
+    workspace = call.workspace
+    text = get_required_input(call, "path")
+    if not text.isprintable() or "*" in text or text.startswith("$"):
+        raise ActionFailed("`path` must name one directory, without patterns or shell variables")
+    if text == "~" or text.startswith("~/"):
+        text = str(workspace.home) + text[1:]
+    path = Path(os.path.normpath(workspace.source / workspace.to_host(call.leave_container(text))))
+    tops = (workspace.source, workspace.home, workspace.temp)
+    if not any(map(path.is_relative_to, tops)) or any(top.is_relative_to(path) for top in tops):
+        raise ActionFailed("`path` must be a subdirectory of the workspace, of ~ or of runner.temp, such as `data`")
+    return path
+
+
+def _refuse_later_checkout(call: ActionCall, path: Path) -> None:
+    """A checkout cleans its directory, and the next save would then replace the state by what is left."""
+    for step in reversed(call.job_steps):
+        action = (step.uses or "").lower().partition("@")[0]
+        if action == STATE_ACTION:
+            return
+        if action == "actions/checkout" and path.is_relative_to(call.workspace.source / step.with_.get("path", "")):
+            raise ActionFailed(f"actions/checkout would delete the restored state; put it before {STATE_ACTION}")
+
+
+async def _unpack(directory: StateDirectory, snapshot: Snapshot, database: StateDatabase) -> None:
+    try:
+        await trio.to_thread.run_sync(directory.restore, snapshot, database)
+    except (BadMessage, OSError) as error:
+        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
+            raise DiskFailed("the disk is too full for the job's state", DISK_FULL_HINT) from None
+        raise ActionFailed(f"cannot restore the state: {error}; to start without it, rerun all jobs") from None
+
+
+def _listen(call: ActionCall) -> trio.SocketListener:
+    """Give later steps the socket of `coterie state save`, and give a job container that command."""
+    name = generate_file_name("state")
+    work_dir = call.workspace.root.parent
+    with (
+        translate_disk_errors(work_dir),
+        create_temporary_tree(work_dir, "state-") as directory,  # steps cannot interfere there
+        socket.socket(socket.AF_UNIX) as listener,
+    ):
+        with shorten_socket_path(directory / "socket") as address:
+            listener.bind(address)
+        listener.listen()
+        (directory / "coterie").write_text(_CONTAINER_COMMAND)
+        (directory / "coterie").chmod(0o755)
+        (directory / "socket").chmod(0o666)  # a container can have any user
+        directory.chmod(0o755)
+        if not call.exchange.move_in(directory, name):
+            raise ActionFailed("a step has removed the runner's files")
+        visible = call.to_action(Path(call.exchange.get_path(name)))
+        call.env[request.SOCKET_VARIABLE] = str(visible / "socket")
+        if call.container is not None:
+            call.path.append(str(visible))
+        return trio.SocketListener(trio.socket.from_stdlib_socket(listener.dup()))

@@ -1,0 +1,32 @@
+"""Gives this machine's jobs the action, and makes the machine a holder for the others."""
+
+from coterie.actions.runner.built_in.action import ActionCall
+from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.features.host import FeatureHost
+from coterie.features.state.action import identify_job, run_state_step
+from coterie.features.state.attempt import AttemptKeeper
+from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
+from coterie.features.state.retention import StateRetention
+from coterie.features.state.saves import Slot
+from coterie.features.state.store import StateStore
+from coterie.features.state.upkeep import StateUpkeep
+from coterie_protocols.names import STATE_ACTION
+
+
+def install(host: FeatureHost) -> None:
+    node = host.node
+    inventory = host.inventory
+    store = StateStore(host.settings.data_dir, node, host.blob_fetcher.quotas)
+    client = StateClient(node, host.streams, store)
+    retention = StateRetention(node, store, lambda used: inventory.limits(inventory.free_bytes() + used))
+    upkeep = StateUpkeep(client, retention)
+
+    async def run_step(call: ActionCall, job: RunningJob) -> None:
+        attempt = job.attempt
+        slot = Slot(attempt.first_run or attempt.run, attempt.run, attempt.claimed_task, identify_job(job))
+        await run_state_step(call, job, AttemptKeeper(client, host.sign, slot, attempt.claim, call.trace))
+
+    host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)
+    host.extensions.actions[STATE_ACTION] = run_step
+    host.extensions.stores.append(upkeep)
+    host.extensions.tasks.append(upkeep.run)

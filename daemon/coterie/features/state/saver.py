@@ -1,0 +1,112 @@
+"""Saves a running job's state: on request, periodically, and when the job ends without success."""
+
+import json
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+import trio
+
+from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.actions.sandbox.isolation.job_processes import JobProcesses, SupervisorLost
+from coterie.features.state.database import StateDatabase
+from coterie.features.state.keeper import Keeper, Outcome
+from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie.system.rate_limiter import RateLimiter
+from coterie_protocols.errors import TryLater, UserError
+
+REQUESTS_PER_MINUTE_MAX: Final = 60
+LAST_SAVE_S_MAX: Final = 14.0
+"""How long saving may delay the end of a task that is stopped. systemd kills a stopping daemon after 20 seconds."""
+CONTAINERS_PROBLEM: Final = "`every` cannot stop the processes of containers"
+CONTAINERS_HINT: Final = "remove `every`, and run `coterie state save` whenever the files are consistent"
+
+
+class Saver:
+    def __init__(self, keeper: Keeper, directory: StateDirectory, processes: JobProcesses, job: RunningJob) -> None:
+        self._keeper = keeper
+        self._directory = directory
+        self._processes = processes
+        self._job = job
+        self._lock = trio.Lock()
+        self._requests = RateLimiter(REQUESTS_PER_MINUTE_MAX / 60, REQUESTS_PER_MINUTE_MAX)
+        self._pause_s = 0.0
+        self._exit_deadline = inf
+
+    async def serve(self, listener: trio.SocketListener) -> None:
+        """Save once for each connection, and answer with a JSON object. See `request.py`."""
+        while True:
+            async with await listener.accept() as stream:
+                answer = await self._answer_request()
+                with suppress(trio.BrokenResourceError):  # the job has killed the command
+                    await stream.send_all(json.dumps(answer).encode())
+
+    async def _answer_request(self) -> dict[str, object]:
+        try:
+            if not self._requests.allow("", trio.current_time()):
+                raise TryLater(f"a job can save {REQUESTS_PER_MINUTE_MAX} times a minute", "save less often")
+            return {"message": self._describe(await self._save())}
+        except UserError as error:
+            return {"error": error.message, "hint": error.hint, "is_temporary": isinstance(error, TryLater)}
+
+    async def save_periodically(self, interval_s: float) -> None:
+        try:
+            while True:
+                await trio.sleep(interval_s)
+                await self._save_unasked()
+        finally:
+            # A step that ignores its signals can outlast the daemon, so this cannot wait for `finish`.
+            if not self._job.has_finished_steps:
+                await self._save_before_exit()
+
+    async def finish(self) -> None:
+        """Save what the steps have left, unless they have succeeded."""
+        if self._job.has_succeeded:
+            return
+        try:
+            await self._save_unasked()
+        except trio.Cancelled:
+            await self._save_before_exit()
+            raise
+
+    async def _save_before_exit(self) -> None:
+        self._exit_deadline = min(self._exit_deadline, trio.current_time() + LAST_SAVE_S_MAX)
+        with trio.CancelScope(deadline=self._exit_deadline, shield=True), self._processes.kill_switch.allow_grace():
+            await self._save_unasked()
+
+    async def _save_unasked(self) -> None:
+        try:
+            if self._job.has_containers():  # a local action has started one
+                raise UserError(CONTAINERS_PROBLEM, CONTAINERS_HINT)
+            outcome = await self._save()
+        except UserError as error:
+            explanation = "; ".join(filter(None, (error.message, error.hint)))
+            self._job.write(f"##[warning]The state was not saved: {explanation}.")
+            return
+        if outcome.is_new:
+            self._job.write(self._describe(outcome))
+
+    async def _save(self) -> Outcome:
+        async with self._lock:
+            return await self._keeper.save(self._take_snapshot)
+
+    def _describe(self, outcome: Outcome) -> str:
+        if self._job.has_containers():
+            return outcome.message
+        return f"{outcome.message} The job paused for {self._pause_s:.2f} s."
+
+    async def _take_snapshot(self, database: StateDatabase) -> Snapshot:
+        started_at = trio.current_time()
+        take = self._directory.take_snapshot
+        try:
+            if self._job.has_containers():
+                return await trio.to_thread.run_sync(take, lambda _: False, database)
+            async with self._processes.suspend() as suspended:
+                return await trio.to_thread.run_sync(take, suspended.may_have_mapped, database)
+        except SupervisorLost as error:
+            raise UserError(str(error)) from None
+        except OSError as error:
+            hint = "the state must remain a directory whose files the job's user can read"
+            raise UserError(f"cannot read {error.filename!r}: {error.strerror}", hint) from None
+        finally:
+            self._pause_s = trio.current_time() - started_at

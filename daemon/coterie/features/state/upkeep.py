@@ -1,0 +1,121 @@
+"""Gives each save on this machine a second copy, and frees those that two other machines have replaced.
+
+Every holder looks after its own saves. It drops one only for newer ones, so two holders never rely on each other.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+import trio
+
+from coterie.cluster.repair.repairer import AWAY_S_MAX, ROUND_INTERVAL_S
+from coterie.features.state.exchange import SLOTS_MAX, Answer, StateClient
+from coterie.features.state.retention import StateRetention
+from coterie.features.state.saves import INVALID, Save, rank_save
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import PeerId
+
+INTERVAL_S: Final = 10.0
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class _Check:
+    """What was found about a save whose run had ended: another `holder`, or the `receivers` that declined it."""
+
+    expires_at: float
+    holder: PeerId | None
+    receivers: frozenset[PeerId]
+
+
+class StateUpkeep:
+    """Implements `FeatureStore`."""
+
+    def __init__(self, client: StateClient, retention: StateRetention) -> None:
+        self._client = client
+        self._node = client.node
+        self._store = client.store
+        self._retention = retention
+        self._checks: dict[Save, _Check] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await trio.sleep(INTERVAL_S)
+            try:
+                await self._retention.free(0, dry_run=False)
+                await self._repair(self._list_due())
+            except UserError as error:
+                log.warning("cannot free the state of jobs", reason=error.message, remedy=error.hint)
+
+    async def list_single(self) -> list[int]:
+        return [save.size for save in await self._find_single(list(self._store.saves.values()))]
+
+    async def hand_over(self) -> list[int]:
+        await self._repair(list(self._store.saves.values()))
+        return await self.list_single()
+
+    async def free(self, target_bytes: int, *, dry_run: bool) -> list[int]:
+        return await self._retention.free(target_bytes, dry_run=dry_run)
+
+    def _list_due(self) -> list[Save]:
+        saves = self._store.saves
+        self._checks = {
+            save: check for save, check in self._checks.items() if save.slot in saves and self._is_current(check)
+        }
+        return [save for save in saves.values() if save not in self._checks and not self._store.is_in_use(save.slot)]
+
+    def _is_current(self, check: _Check) -> bool:
+        if trio.current_time() >= check.expires_at:
+            return False
+        if check.holder is None:
+            return check.receivers.issuperset(self._client.list_receivers())
+        return check.holder in self._node.members
+
+    async def _repair(self, saves: Sequence[Save]) -> None:
+        for save, outdated in (await self._find_single(saves)).items():
+            try:
+                self._record_check(save, (await self._client.copy(save, outdated)).holder)
+            except UserError as error:
+                log.info("cannot copy a save", run=save.slot.run, task=save.slot.task, reason=error.message)
+
+    async def _find_single(self, saves: Sequence[Save]) -> dict[Save, list[PeerId]]:
+        """Free what is no longer needed. Return the saves that need a copy, with the members that have older ones."""
+        needed: list[Save] = []
+        for save in saves:
+            if self._retention.is_obsolete(save):
+                await self._store.remove(save)
+            elif rank_save(self._node, save) != INVALID:
+                needed.append(save)
+        single: dict[Save, list[PeerId]] = {}
+        for start in range(0, len(needed), SLOTS_MAX):
+            batch = needed[start : start + SLOTS_MAX]
+            answers = await self._client.survey([save.slot for save in batch])
+            staying = {member: answer for member, answer in answers.items() if not answer.is_leaving}
+            for save in batch:
+                if not await self._compare(save, staying):
+                    single[save] = [member for member, answer in staying.items() if answer.get(save.slot)]
+        return single
+
+    async def _compare(self, save: Save, answers: Mapping[PeerId, Answer]) -> bool:
+        """Return whether another member has a save or a newer one, and free it if two have a newer one."""
+        own = rank_save(self._node, save)
+        ranks = {member: rank_save(self._node, answer.get(save.slot)) for member, answer in answers.items()}
+        newer = [member for member, rank in ranks.items() if rank > own]
+        equal = [member for member, rank in ranks.items() if rank == own]
+        if len(newer) > 1:
+            await self._store.remove(save)
+        elif newer:
+            self._record_check(save, None)
+        elif equal:
+            self._record_check(save, equal[0])
+        return bool(newer or equal)
+
+    def _record_check(self, save: Save, holder: PeerId | None) -> None:
+        run = self._node.runs.get(save.slot.run)
+        if run is not None and self._node.runs.has_ended(run) and not self._retention.is_obsolete(save):
+            expires_at = trio.current_time() + (AWAY_S_MAX if holder else ROUND_INTERVAL_S)
+            self._checks[save] = _Check(expires_at, holder, frozenset(self._client.list_receivers()))
