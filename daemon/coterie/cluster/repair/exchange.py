@@ -9,7 +9,7 @@ import structlog
 import trio
 from pydantic import Field, TypeAdapter, ValidationError
 
-from coterie.cluster.repair.local_files import BlobCid, File, LocalFiles
+from coterie.cluster.repair.local_files import Allowance, BlobCid, File, LocalFiles
 from coterie.cluster.repair.views import HandOverView
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.encoding import Cid
@@ -25,6 +25,8 @@ ANSWER_S_MAX: Final = 15.0
 PAUSE_S_MAX: Final = 10.0
 """After each copy, its receiver pauses for as long as the transfer took, up to this limit."""
 KEEPALIVE_S: Final = 5.0
+COPIED_TWICE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""A job's progress up to this size can get two copies, so that it survives a loss even if its submitter has left."""
 _YES: Final = b"1"
 _NO: Final = b"0"
 _BUSY: Final = b" "
@@ -150,7 +152,8 @@ class RepairServer:
 
     async def _copy_all(self, member: PeerId, request: _Request, answers: trio.MemorySendChannel[bytes]) -> None:
         with answers:
-            allowance = await self.files.measure_allowance()
+            is_required = all(file.is_required for file in request.files)  # a job may be waiting, so spare the scan
+            allowance = Allowance() if is_required else await self.files.measure_allowance()
             for file in request.files:
                 started_at = trio.current_time()
                 is_stored = self._accepts_copies() and allowance.take(file) and await self._copy(member, file)

@@ -1,7 +1,6 @@
 """The step `coterie/state`: checks its inputs, restores the directory, and arranges for it to be saved."""
 
 import os
-import socket
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -10,10 +9,9 @@ import trio
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_input, get_required_input
 from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINER_PYTHON
-from coterie.actions.runner.built_in.helper_process import generate_file_name
+from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.jobs.contexts import build_needs_context
-from coterie.actions.runner.jobs.feature_actions import RunningJob
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
+from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
 from coterie.features.state import request
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import Keeper
@@ -21,8 +19,7 @@ from coterie.features.state.saver import CONTAINERS_HINT, CONTAINERS_PROBLEM, Sa
 from coterie.features.state.saves import hash_json
 from coterie.features.state.snapshots import Snapshot, StateDirectory
 from coterie.formats.quantities import parse_duration_s
-from coterie.system.disk import DISK_FULL_ERRNOS, DISK_FULL_HINT, DiskFailed, translate_disk_errors
-from coterie.system.locations import shorten_socket_path
+from coterie.system.disk import DISK_FULL_ERRNOS, DISK_FULL_HINT, DiskFailed
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import STATE_ACTION
 
@@ -57,11 +54,12 @@ async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> N
     call.outputs["restored"] = str(outcome.is_new).lower()
     # Saving starts only now. After a failed restore, it would replace the state by an empty one.
     saver = Saver(keeper, directory, call.processes, job)
-    listener = await job.cleanup.enter_async_context(_listen(call))
+    listener = listen_to_job(call, request.SOCKET_VARIABLE, {"coterie": _CONTAINER_COMMAND})
+    await job.cleanup.enter_async_context(listener)
     job.nursery.start_soon(saver.serve, listener)
     if interval_s is not None:
-        job.nursery.start_soon(saver.save_periodically, interval_s)
-        job.cleanup.push_async_callback(saver.finish)
+        job.last_look = LastLook(job.steps)
+        job.nursery.start_soon(saver.save_periodically, interval_s, job.last_look)
 
 
 def _read_interval(call: ActionCall, job: RunningJob) -> float | None:
@@ -111,28 +109,3 @@ async def _unpack(directory: StateDirectory, snapshot: Snapshot, database: State
         if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
             raise DiskFailed("the disk is too full for the job's state", DISK_FULL_HINT) from None
         raise ActionFailed(f"cannot restore the state: {error}; to start without it, rerun all jobs") from None
-
-
-def _listen(call: ActionCall) -> trio.SocketListener:
-    """Give later steps the socket of `coterie state save`, and give a job container that command."""
-    name = generate_file_name("state")
-    work_dir = call.workspace.root.parent
-    with (
-        translate_disk_errors(work_dir),
-        create_temporary_tree(work_dir, "state-") as directory,  # steps cannot interfere there
-        socket.socket(socket.AF_UNIX) as listener,
-    ):
-        with shorten_socket_path(directory / "socket") as address:
-            listener.bind(address)
-        listener.listen()
-        (directory / "coterie").write_text(_CONTAINER_COMMAND)
-        (directory / "coterie").chmod(0o755)
-        (directory / "socket").chmod(0o666)  # a container can have any user
-        directory.chmod(0o755)
-        if not call.exchange.move_in(directory, name):
-            raise ActionFailed("a step has removed the runner's files")
-        visible = call.to_action(Path(call.exchange.get_path(name)))
-        call.env[request.SOCKET_VARIABLE] = str(visible / "socket")
-        if call.container is not None:
-            call.path.append(str(visible))
-        return trio.SocketListener(trio.socket.from_stdlib_socket(listener.dup()))

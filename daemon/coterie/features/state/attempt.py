@@ -142,7 +142,9 @@ class AttemptKeeper:
         warning = f"A newer save may be on {names}, but could not be fetched." if missed else ""
         save = self._current
         if save is None:
-            if not missed and self._has_saved():
+            if missed:
+                warning = f"The job starts over. A save may be on {names}, but could not be fetched."
+            elif self._has_saved():
                 warning = "Earlier saves have expired, are lost, or were made with other results of the job's needs."
             return Outcome("The job starts without saved state.", warning, is_new=False)
         origin = f"save {save.number}"

@@ -3,7 +3,7 @@
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.render.output import print_message
+from coterie.cli.render.output import print_json, print_message
 from coterie.features.state.request import request_save
 
 
@@ -16,10 +16,15 @@ def state() -> None:
 
 
 @state.command("save", epilog="Example:  coterie state save")
-def save() -> None:
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def save(as_json: bool) -> None:
     """Save the state of the job that runs this command.
 
     Returns once a second machine has the save, or says that none can take it. If the command fails, the previous save
     stays.
     """
-    print_message(request_save())
+    message = request_save()
+    if as_json:
+        print_json({"schema": "coterie.state-saved/1", "message": message})
+    else:
+        print_message(message)

@@ -9,7 +9,7 @@ import structlog
 import trio
 from pydantic import Field, TypeAdapter, ValidationError
 
-from coterie.cluster.repair.exchange import accepts_copies
+from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, accepts_copies
 from coterie.features.state.saves import INVALID, Save, Slot, hash_json, rank_save
 from coterie.features.state.store import StateStore, Superseded
 from coterie.features.state.transfer import STALL_S_MAX, Channel, TreeReceiver, send_tree
@@ -105,19 +105,29 @@ class StateClient:
             await self.store.add(save)
 
     async def copy(self, save: Save, preferred: Container[PeerId]) -> Copy:
-        """Give a stored save to one member. The `preferred` ones have most of its blocks. May raise UserError."""
+        """Give a stored save to another member. The `preferred` ones have most of its blocks. May raise UserError.
+
+        The run's submitter may be a laptop that leaves soon. It is the last choice, and copies its small saves twice.
+        """
         members = self.node.members
+        run = self.node.runs.get(save.slot.run)
+        submitters = () if run is None else self.node.runs.get_owners(run)
 
-        def rank(peer: PeerId) -> tuple[bool, bool, str]:
-            return peer in preferred, members.may(peer, "server"), hash_json([peer, save.slot.file_name])
+        def rank(peer: PeerId) -> tuple[bool, bool, bool, str]:
+            is_server = members.may(peer, "server")
+            return peer in preferred, is_server, peer not in submitters, hash_json([peer, save.slot.file_name])
 
+        wanted = 2 if self.node.me in submitters and save.size <= COPIED_TWICE_BYTES_MAX else 1
+        copies: list[Copy] = []
         problems: list[str] = []
         for member in sorted(self.list_receivers(), key=rank, reverse=True):
             try:
-                return Copy(member, await self._send(member, save))
+                copies.append(Copy(member, await self._send(member, save)))
             except Unreachable as error:
                 problems.append(f"{members.get_name(member)}: {error}")
-        return Copy(problems=problems)
+            if len(copies) == wanted:
+                break
+        return copies[0] if copies else Copy(problems=problems)
 
     async def _send(self, member: PeerId, save: Save) -> int:
         async with self.store.open(save.slot) as database:

@@ -1,13 +1,13 @@
 """Saves a running job's state: on request, periodically, and when the job ends without success."""
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
-from math import inf
 from typing import Final
 
 import trio
 
-from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
 from coterie.actions.sandbox.isolation.job_processes import JobProcesses, SupervisorLost
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import Keeper, Outcome
@@ -31,7 +31,6 @@ class Saver:
         self._lock = trio.Lock()
         self._requests = RateLimiter(REQUESTS_PER_MINUTE_MAX / 60, REQUESTS_PER_MINUTE_MAX)
         self._pause_s = 0.0
-        self._exit_deadline = inf
 
     async def serve(self, listener: trio.SocketListener) -> None:
         """Save once for each connection, and answer with a JSON object. See `request.py`."""
@@ -49,36 +48,27 @@ class Saver:
         except UserError as error:
             return {"error": error.message, "hint": error.hint, "is_temporary": isinstance(error, TryLater)}
 
-    async def save_periodically(self, interval_s: float) -> None:
+    async def save_periodically(self, interval_s: float, look: LastLook) -> None:
         try:
             while True:
-                await trio.sleep(interval_s)
+                with trio.move_on_after(interval_s):
+                    await look.is_due.wait()
+                    break
                 await self._save_unasked()
-        finally:
-            # A step that ignores its signals can outlast the daemon, so this cannot wait for `finish`.
-            if not self._job.has_finished_steps:
-                await self._save_before_exit()
-
-    async def finish(self) -> None:
-        """Save what the steps have left, unless they have succeeded."""
-        if self._job.has_succeeded:
-            return
-        try:
-            await self._save_unasked()
+            await self._save_unasked(look.release)
         except trio.Cancelled:
-            await self._save_before_exit()
+            if not (self._job.has_finished_steps or look.is_released.is_set()):
+                with trio.move_on_after(LAST_SAVE_S_MAX, shield=True), self._processes.kill_switch.allow_grace():
+                    await self._save_unasked(look.release)
             raise
+        finally:
+            look.finish()
 
-    async def _save_before_exit(self) -> None:
-        self._exit_deadline = min(self._exit_deadline, trio.current_time() + LAST_SAVE_S_MAX)
-        with trio.CancelScope(deadline=self._exit_deadline, shield=True), self._processes.kill_switch.allow_grace():
-            await self._save_unasked()
-
-    async def _save_unasked(self) -> None:
+    async def _save_unasked(self, on_snapshot: Callable[[], None] = lambda: None) -> None:
         try:
             if self._job.has_containers():  # a local action has started one
                 raise UserError(CONTAINERS_PROBLEM, CONTAINERS_HINT)
-            outcome = await self._save()
+            outcome = await self._save(on_snapshot)
         except UserError as error:
             explanation = "; ".join(filter(None, (error.message, error.hint)))
             self._job.write(f"##[warning]The state was not saved: {explanation}.")
@@ -86,9 +76,14 @@ class Saver:
         if outcome.is_new:
             self._job.write(self._describe(outcome))
 
-    async def _save(self) -> Outcome:
+    async def _save(self, on_snapshot: Callable[[], None] = lambda: None) -> Outcome:
+        async def take(database: StateDatabase) -> Snapshot:
+            snapshot = await self._take_snapshot(database)
+            on_snapshot()
+            return snapshot
+
         async with self._lock:
-            return await self._keeper.save(self._take_snapshot)
+            return await self._keeper.save(take)
 
     def _describe(self, outcome: Outcome) -> str:
         if self._job.has_containers():

@@ -71,20 +71,23 @@ async def test_only_requested_saves_count_and_a_success_frees_them(harness) -> N
 
 
 async def test_a_failed_job_is_saved(harness) -> None:
-    await harness.run_steps(PERIODIC + "- run: echo last >data/file; exit 1")
+    await harness.run_steps(PERIODIC + "- run: echo last >data/file; exit 1\n- {if: always(), run: rm data/*}")
     assert await harness.read_saved() == "last"
 
 
 async def test_a_job_that_times_out_is_saved_and_says_how_to_continue(harness) -> None:
-    await harness.run_job(PERIODIC + "- run: echo last >data/file; sleep 600", "timeout-minutes: 0.1")
+    await harness.run_job(
+        PERIODIC + "- run: trap 'rm data/*' EXIT; echo last >data/file; sleep 600", "timeout-minutes: 0.1"
+    )
     assert "Raise `timeout-minutes`" in harness.log.text
     assert "coterie rerun --failed" in harness.log.text
     assert await harness.read_saved() == "last"
 
 
 @pytest.mark.parametrize("is_graceful", [True, False])
-async def test_a_cancelled_or_stopped_job_is_saved(harness, is_graceful: bool) -> None:
-    script = "trap '' INT TERM; echo last >data/file; echo ready$?; sleep 600"
+@pytest.mark.parametrize("trap", ["'' INT TERM", "'rm data/*' EXIT"])
+async def test_a_cancelled_or_stopped_job_is_saved_first(harness, is_graceful: bool, trap: str) -> None:
+    script = f"trap {trap}; echo last >data/file; echo ready$?; sleep 600"
     task = harness.make_task(make_single_job_workflow(f"{PERIODIC}- run: {script}"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.run, task)
@@ -108,6 +111,13 @@ async def test_a_save_sees_one_moment_of_all_processes_and_threads(harness, monk
         lines = harness.log.lines[first:]
         nursery.cancel_scope.cancel()
     assert [line for line in lines if "(2 files" not in line] == []
+
+
+@pytest.mark.needs_tool("script")
+async def test_a_parent_that_stops_with_its_child_continues(harness) -> None:
+    script = "script -qec 'coterie state save; coterie state save' /dev/null"
+    result = await harness.run_job(f"{STATE}- run: {script}", "timeout-minutes: 0.5")
+    assert result.status == "success", harness.log.text
 
 
 async def test_a_write_through_a_memory_map_is_saved(harness) -> None:

@@ -13,6 +13,29 @@ if TYPE_CHECKING:
     from coterie.actions.runner.built_in.action import ActionCall
 
 
+class LastLook:
+    """Lets an action see a job that will not succeed, before signal handlers and later steps clean up.
+
+    The runner sets `is_due`, or cancels the job's nursery. No step is interrupted until the action calls `release`, and
+    no further one starts until it calls `finish`.
+    """
+
+    def __init__(self, steps: trio.CancelScope) -> None:
+        self._steps = steps
+        steps.shield = True
+        self.is_due = trio.Event()
+        self.is_released = trio.Event()
+        self.is_finished = trio.Event()
+
+    def release(self) -> None:
+        self._steps.shield = False
+        self.is_released.set()
+
+    def finish(self) -> None:
+        self.release()
+        self.is_finished.set()
+
+
 @dataclass(slots=True)
 class RunningJob:
     """A job whose steps have started.
@@ -28,6 +51,8 @@ class RunningJob:
     has_containers: Callable[[], bool]
     actions: set[str] = field(default_factory=set[str])
     """The features' actions that it has started."""
+    steps: trio.CancelScope = field(default_factory=trio.CancelScope)
+    last_look: LastLook | None = None
     has_finished_steps: bool = False
     has_succeeded: bool = False
 

@@ -60,12 +60,12 @@ class JobRun:
         async with AsyncExitStack() as cleanup, trio.open_nursery() as nursery:
             running = RunningJob(state.config.task, nursery, cleanup, state.write, state.resources.containers.is_open)
             state.running_job = running
-            steps = trio.CancelScope()
-            nursery.start_soon(self._watch_for_cancellation, minutes, steps)
-            with steps:
+            nursery.start_soon(self._watch_for_cancellation, minutes, running.steps)
+            with running.steps:
                 async with trio.open_nursery() as background:
                     state.background = BackgroundSteps(background)
                     await self._run_steps(uses)
+            await self._allow_last_look()
             running.has_finished_steps = True
             running.has_succeeded = state.progress == "success"
             nursery.cancel_scope.cancel()
@@ -123,11 +123,18 @@ class JobRun:
 
     async def _run_stage(self, stage: Stage, uses: Sequence[StepInstance]) -> None:
         for use in uses:
+            await self._allow_last_look()
             run = partial(run_step, self._state, self._scope, use, stage, self._debugger)
             if use.step.background and stage == "main":
                 await self._state.background.start(use, run)
             else:
                 await run()
+
+    async def _allow_last_look(self) -> None:
+        look = self._state.running_job.last_look
+        if look is not None and (look.is_due.is_set() or self._state.progress != "success"):
+            look.is_due.set()
+            await look.is_finished.wait()
 
     def _build_implicit_wait(self) -> Sequence[StepInstance]:
         """Return a final step that waits for the background steps that no step has waited for, if there are any."""
@@ -140,6 +147,9 @@ class JobRun:
         state, cancellation = self._state, self._state.resources.cancellation
         with state.timeouts.limit(minutes * 60), cancellation.interruptible():
             await trio.sleep_forever()
+        if (look := state.running_job.last_look) is not None:
+            look.is_due.set()
+            await look.is_released.wait()
         if cancellation.reason is None:
             state.error(self._explain_timeout(minutes))
             state.cancel(format_timeout(minutes))

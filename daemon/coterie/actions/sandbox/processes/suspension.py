@@ -34,6 +34,9 @@ class Suspension:
         running = {pid for pid in processes if not is_stopped(pid)}
         for pid in running:
             if parents[pid] not in running:
+                if parents[pid] in processes:
+                    # This pending signal absorbs the kernel's, whose details would make script(1) stop itself for good.
+                    try_signal(parents[pid], signal.SIGCHLD)
                 try_signal(pid, signal.SIGSTOP)
                 self._signalled[pid] = None
         previous = self._stopped
