@@ -1,9 +1,10 @@
 """A handle to a worker task, returned by `Client.submit_task` to submitters and by `Client.next_task` to workers."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from pathlib import Path
 from time import monotonic, sleep
 from traceback import print_exception
-from typing import Any
+from typing import Any, TypeVar
 
 from coterie.client.calls.client import Client
 from coterie.client.calls.client_tasks import LONG_POLL_S
@@ -18,6 +19,11 @@ RECONNECT_TIMEOUT_S = 120.0
 RECONNECT_INTERVAL_S = 0.5
 REQUEST_WAIT_S_MAX = 86_400.0
 """The longest wait of a single request. An unlimited wait repeats the request."""
+
+
+T = TypeVar("T")
+_served_sockets: set[Path] = set()
+"""The daemons that have given this process a task. If one is absent later, it is restarting rather than mistyped."""
 
 
 class TaskFailed(Exception):
@@ -128,14 +134,14 @@ class WorkerTask:
 
         Raise RequestRejected if this worker no longer holds the task. The worker should then stop.
         """
-        self._calls.heartbeat_task(self.id, self._attempt)
+        _outlast_restart(lambda: self._calls.heartbeat_task(self.id, self._attempt))
 
     def complete(self, output: Any = None) -> "WorkerTask":
         """Complete the task with a JSON-serializable `output` and return self.
 
         Raise RequestRejected if this worker no longer holds the task.
         """
-        completed = self._calls.complete_task(self.id, output, self._attempt)
+        completed = _outlast_restart(lambda: self._calls.complete_task(self.id, output, self._attempt))
         self.document = {**completed, "input": self.input, "output": output}
         return self
 
@@ -144,8 +150,21 @@ class WorkerTask:
 
         Raise RequestRejected if this worker no longer holds the task.
         """
-        self.document = {**self._calls.fail_task(self.id, reason, retry, self._attempt), "input": self.input}
+        failed = _outlast_restart(lambda: self._calls.fail_task(self.id, reason, retry, self._attempt))
+        self.document = {**failed, "input": self.input}
         return self
+
+
+def _outlast_restart(request: Callable[[], T]) -> T:
+    """Repeat a request until the daemon answers. That is safe, because it refuses an attempt that has ended."""
+    deadline = monotonic() + RECONNECT_TIMEOUT_S
+    while True:
+        try:
+            return request()
+        except (StreamEnded, DaemonNotRunning):
+            if monotonic() > deadline:
+                raise
+            sleep(RECONNECT_INTERVAL_S)
 
 
 def _is_lost(error: object) -> bool:
@@ -161,7 +180,7 @@ def next_task(
     """
     request = {"tags": list(tags), "lease_s": lease, "for_parent": for_parent}
     deadline = None if wait is None else monotonic() + wait
-    lost_at = float("-inf")
+    lost_at = monotonic() if calls.path in _served_sockets else float("-inf")
     while True:
         remaining_s = REQUEST_WAIT_S_MAX if deadline is None else max(0.0, deadline - monotonic())
         try:
@@ -175,6 +194,7 @@ def next_task(
             )  # the daemon may be restarting, and polling is the only way to detect its return
             continue
         if document is not None:
+            _served_sockets.add(calls.path)
             return WorkerTask(calls, document, document["attempt"])
         if remaining_s < REQUEST_WAIT_S_MAX:
             return None
