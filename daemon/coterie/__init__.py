@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from coterie.client.client import Client
     from coterie.client.execution import Execution
     from coterie.client.run import Run, RunFailed
+    from coterie.client.run_results import ItemResult
     from coterie.client.worker_task import TaskFailed, WorkerTask
     from coterie.client.workflow_function import workflow
     from coterie.engine.context import ExecutionContext, current_context, heartbeat
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
         ValidationFailure,
     )
     from coterie.engine.failures import Classifier
+    from coterie.engine.functions.file import File
     from coterie.engine.model import InputSpec
     from coterie.engine.outcome import WorkflowFailed, WorkflowResult, WorkflowStatus
     from coterie.engine.planning.plan import ExecutionPlan
@@ -40,7 +42,9 @@ __all__ = [
     "ExecutionContext",
     "ExecutionPlan",
     "ExitFailed",
+    "File",
     "InputSpec",
+    "ItemResult",
     "Result",
     "RetryConfig",
     "Run",
@@ -70,6 +74,7 @@ _NAMES = {
     "coterie.client.client": ("Client",),
     "coterie.client.execution": ("Execution",),
     "coterie.client.run": ("Run", "RunFailed"),
+    "coterie.client.run_results": ("ItemResult",),
     "coterie.client.worker_task": ("TaskFailed", "WorkerTask"),
     "coterie.client.workflow_function": ("workflow",),
     "coterie.engine.context": ("ExecutionContext", "current_context", "heartbeat"),
@@ -84,6 +89,7 @@ _NAMES = {
         "ValidationFailure",
     ),
     "coterie.engine.failures": ("Classifier",),
+    "coterie.engine.functions.file": ("File",),
     "coterie.engine.model": ("InputSpec",),
     "coterie.engine.outcome": ("WorkflowFailed", "WorkflowResult", "WorkflowStatus"),
     "coterie.engine.planning.plan": ("ExecutionPlan",),

@@ -22,6 +22,9 @@ UntrustedOrigin = Literal["", "fork", "dependabot"]
 TASKS_MAX: Final = 1_024
 LABELS_MAX: Final = 32
 OUTPUTS_MAX: Final = 256
+OUTPUT_CHARS_MAX: Final = 16_384
+INLINE_OUTPUTS_BYTES_MAX: Final = 40 * 1024
+"""The maximum total size of the outputs in a `done`. The whole op is limited to 48 KiB."""
 GROUP_CHARS_MAX: Final = 400
 PENDING_MAX: Final = 100
 MS_MAX: Final = 2**53
@@ -46,6 +49,11 @@ IMAGE_PLANNING_LABEL: Final = "coterie-0.5"
 STATE_LABEL: Final = "coterie-0.6"
 """The label of tasks that use STATE_ACTION, or that could expand to such tasks. It is implicit too."""
 STATE_ACTION: Final = "coterie/state"
+ENGINE_ACTION: Final = "coterie/engine"
+ITEMS_SUFFIX: Final = "--items"
+"""Follows the ID of a distributed map in the key of the job that lists and divides its items."""
+BATCH_SUFFIX: Final = "--batch"
+"""Follows the ID of a distributed map in the key of its batches."""
 IMPLICIT_LABELS: Final = frozenset({RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL})
 IMAGE_LABEL_PREFIX: Final = "coterie-image-"
 """With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""

@@ -66,6 +66,7 @@ BENCHES: Final = {
     "store": "the store in isolation",
     "disk": "disk usage of runs",
     "state": "saving a job's state, beside restic",
+    "maps": "a distributed map, beside Dask",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
@@ -89,9 +90,16 @@ TIMEOUT_FACTORS: Final = {
     "traffic": 4,
     "polling": 2,
     "budget": 4,
+    "repair": 6,
+    "state": 3,
+    "maps": 8,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
-_CAN_RUN: Final = {"replay": "REPLAY_PROJECTS" in os.environ, "state": bool(shutil.which("restic"))}
+_CAN_RUN: Final = {
+    "replay": "REPLAY_PROJECTS" in os.environ,
+    "state": bool(shutil.which("restic")),
+    "maps": "DASK_PYTHON" in os.environ,
+}
 DEFAULT_BENCHES: Final = [name for name in BENCHES if _CAN_RUN.get(name, True)]
 STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""

@@ -187,6 +187,9 @@ class FakeDaemon:
     def list_runs(self, limit: int) -> tuple[RunView, ...]:
         return tuple(reversed(self.run_views.values()))[:limit]
 
+    def follow_run(self, run: str, cache: object) -> RunView:
+        return self.run(run)
+
     def run(self, prefix: str) -> RunView:
         matches = [view for run_id, view in self.run_views.items() if run_id.startswith(prefix)]
         if not matches:

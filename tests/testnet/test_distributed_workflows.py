@@ -10,7 +10,7 @@ import pytest
 
 from coterie.client.client import Client
 from coterie.client.run import Run, RunFailed
-from coterie.engine.distributed.document import read_outputs, read_results
+from coterie.engine.distributed.document import collect_outputs
 from coterie.engine.files.reader import read_workflow_text
 from coterie_protocols.errors import UserError
 from support.real_daemon import SHORT_LEASE, ThreeDaemonCluster, kill_on_exit, until
@@ -181,10 +181,10 @@ def test_job_placement_distributes_steps_and_survives_a_killed_peer(
     assert (first[:2], second[:2]) == ([f"{run}/slow", "1"], [f"{run}/slow", "2"])
     assert first[2] != second[2]
     jobs = {job["id"]: job for job in finished["jobs"]}
-    results = read_results(finished)
+    results = Client(survivor.socket).run(run).results
     assert {id_: job["status"] for id_, job in jobs.items() if job["status"] != "success"} == {"nothing": "skipped"}
     assert (results["fetch"], results["square"]) == ([0, 1, 2, 3], [0, 1, 4, 9])
-    assert read_outputs(finished, SPEC, "job") == TOTAL
+    assert collect_outputs(results, SPEC, "job") == TOTAL
     assert results["count"].startswith("it is [0,1,2,3] on ")
     assert jobs["size"]["outputs"]["arm"] == "many"
     assert jobs["slow"]["attempt"] == 2

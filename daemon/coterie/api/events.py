@@ -8,6 +8,7 @@ from pydantic_core import to_json
 
 from coterie.api.streams import HEARTBEAT
 from coterie.cluster.interface import Daemon
+from coterie.cluster.job_view_cache import JobViewCache
 from coterie.engine.model import RUN_ENDED
 from coterie.engine.service.service import ExecutionService
 from coterie.engine.service.streams import ExecutionWatch
@@ -31,18 +32,19 @@ async def open_event_stream(daemon: Daemon, run: str | None) -> AsyncGenerator[A
 async def _stream_run_changes(
     daemon: Daemon, changes: AsyncIterator[str | None], run_id: str | None
 ) -> AsyncIterator[bytes]:
-    yield _encode_current_state(daemon, run_id)
+    cache = JobViewCache()
+    yield _encode_current_state(daemon, run_id, cache)
     async for change in changes:
         if run_id is None or change == run_id:
-            yield _encode_current_state(daemon, change)
+            yield _encode_current_state(daemon, change, cache)
             await trio.sleep(PAUSE_S)
 
 
-def _encode_current_state(daemon: Daemon, run: str | None) -> bytes:
+def _encode_current_state(daemon: Daemon, run: str | None, cache: JobViewCache) -> bytes:
     if run is None:
         return _encode_event("coterie", daemon.get_status())
     try:
-        return _encode_event("run", daemon.run(run))
+        return _encode_event("run", daemon.follow_run(run, cache))
     except NotFound:
         return HEARTBEAT  # The run was pruned after it changed.
 

@@ -390,4 +390,5 @@ def _build_service(
         get_legacy_bytes=legacy_bytes,
         uploads=components.uploads,
         get_dashboard_address=lambda: extensions.get_dashboard_address(),
+        map_summaries=extensions.map_summaries,
     )

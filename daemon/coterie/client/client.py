@@ -63,6 +63,7 @@ class Client:
         priority: float | None = None,
         source: bool | str | Path = True,
         placement: Literal["run", "job"],
+        care: Literal["normal", "careful", "at-most-once"] = "normal",
     ) -> Run: ...
     def submit(
         self,
@@ -74,6 +75,7 @@ class Client:
         priority: float | None = None,
         source: bool | str | Path = True,
         placement: Placement = "local",
+        care: Literal["normal", "careful", "at-most-once"] = "normal",
     ) -> Any:
         """Submit a workflow. The submission is durable on return, and the workflow continues if this process exits.
 
@@ -82,6 +84,7 @@ class Client:
 
         `placement` selects where it runs: "local" on this daemon, "run" entirely on one machine, or "job" with each
         step on any machine. Return an `Execution` for "local", and a `Run` otherwise.
+        `care` is the execution guarantee of a `Run`: with "at-most-once", the job of a lost machine fails.
 
         `key` is an idempotency key, for local placement only: submitting it again returns the first execution. If that
         execution failed and `retry` is set, a new one starts and keeps the completed steps that have not changed.
@@ -93,6 +96,8 @@ class Client:
         """
         match placement:
             case "local":
+                if care != "normal":
+                    raise UserError("`care` is not supported with local placement", "use placement='run' or 'job'")
                 return self._execute(what, inputs or {}, key, retry, priority, source)
             case "run" | "job":
                 if key is not None:
@@ -100,7 +105,9 @@ class Client:
                         "`key` is only supported with local placement", "omit key, or use placement='local'"
                     )
                 prepared = prepare(what, None if isinstance(source, bool) else Path(source))
-                return submit_distributed(self.calls, prepared, inputs or {}, placement, priority, source is not False)
+                return submit_distributed(
+                    self.calls, prepared, inputs or {}, placement, priority, source is not False, care=care
+                )
             case _:
                 assert_never(placement)
 
@@ -121,8 +128,9 @@ class Client:
 
         - `cron`: one or more cron expressions (required).
         - `timezone`: the time zone of `cron`. The default is UTC.
-        - `runs_on`: the labels that a machine needs. By default, the workflow runs on this machine.
-        - `python`: the interpreter. The default is the current one or, with `runs_on`, that of the machine's daemon.
+        - `placement`: "run" (default) on one machine, or "job" with each step and batch on any machine.
+        - `runs_on`: the labels that a machine needs. By default, placement "run" uses this machine.
+        - `python`: the interpreter. The default is the current one on this machine, and otherwise the daemon's.
         - `env`: environment variables for the steps. Pass secrets as {"DB_PASSWORD": "${{ secrets.DB_PASSWORD }}"}.
         - `missed`: which runs to catch up on after all machines were offline: "skip", "latest" (default) or "all".
         - `overlap`: what to do if the previous run is still in progress: "allow" (default), "skip" or "cancel".

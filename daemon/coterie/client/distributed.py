@@ -16,25 +16,30 @@ def submit_distributed(
     priority: float | None,
     with_source: bool,
     on_warning: Callable[[str], None] | None = None,
+    care: str = "normal",
 ) -> Run:
     """Translate the workflow, upload the source tree if a step needs it, and submit the run.
 
     `on_warning` is called for each file excluded from the tree. Raise InvalidWorkflow, or a UserError that lists the
     features that a distributed run does not support.
     """
+    from coterie.client.distribution import OLDER_NOTE, choose_distribution
     from coterie.engine.distributed.document import EVENT, plan_distribution
     from coterie.engine.planning.spec_document import spec_from_json
 
     spec = spec_from_json(prepared.document)  # functions are referenced by import path
     tree = prepared.root if with_source else None
-    plan = plan_distribution(spec, inputs, placement=placement, source=tree is not None)
+    distribution = choose_distribution(calls, prepared, placement)
+    plan = plan_distribution(spec, inputs, placement=placement, source=tree is not None, distribution=distribution)
     request: Document = {
         "file": f"{spec.id}.yml",
         "text": plan.text,
         "event": EVENT,
+        "care": care,
         "payload": dict(plan.payload),
         "priority": spec.priority if priority is None else priority,
     }
     if tree is not None:
         request["source"] = upload_tree(calls, tree) if on_warning is None else upload_tree(calls, tree, on_warning)
-    return Run(calls, calls.submit(request), spec, placement, plan.notes)
+    notes = plan.notes if distribution else (*plan.notes, OLDER_NOTE)
+    return Run(calls, calls.submit(request), spec, placement, notes, prepared.returned)

@@ -7,9 +7,11 @@ from typing import Any, Final
 
 from coterie.client.calls.client import Client, Document
 from coterie.client.calls.connection import RequestRejected
-from coterie.client.request import PreparedWorkflow, iter_all_steps, upload_tree
+from coterie.client.request import PreparedWorkflow, upload_tree
 from coterie.client.schedule import Schedule
+from coterie.engine.planning.nested_steps import iter_all_steps
 from coterie.formats.documents import RegistrationDocument
+from coterie_protocols.errors import UserError
 
 _FILE_POSITION: Final = re.compile(r"^\S+?:(\d+):\d+: ", re.MULTILINE)
 
@@ -31,10 +33,16 @@ def register_scheduled(
     a matching machine with the interpreter of that machine's daemon. `schedule.python` overrides the interpreter in
     both cases. Return a coterie.registration/1 document. Raise InvalidWorkflow or another UserError.
     """
+    from coterie.client.distribution import choose_distribution
     from coterie.engine.distributed.scheduled import build_scheduled_workflow
     from coterie.engine.planning.spec_document import spec_from_json
 
-    python = schedule.python or (None if schedule.labels else sys.executable)
+    if schedule.python and prepared.requirements:
+        raise UserError("register: requirements are installed for the daemon's interpreter", "omit python=")
+    has_labels = schedule.labels or any("runs_on" in step for step in iter_all_steps(prepared.document["steps"]))
+    is_here = schedule.placement == "run" and not has_labels
+    labels = (str(calls.status()["peer"]),) if is_here else schedule.labels
+    python = schedule.python or (sys.executable if is_here and not prepared.requirements else None)
     _set_interpreter(python, prepared.document)
     tree = prepared.root if with_source else None
     text = build_scheduled_workflow(
@@ -42,7 +50,9 @@ def register_scheduled(
         inputs,
         crons=schedule.crons,
         timezone=schedule.timezone,
-        labels=schedule.labels or (str(calls.status()["peer"]),),
+        labels=labels,
+        placement=schedule.placement,
+        distribution=choose_distribution(calls, prepared, schedule.placement, labels),
         python=python,
         env=schedule.env,
         source=tree is not None,

@@ -5,7 +5,7 @@ import os
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -13,10 +13,12 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
+from coterie.engine.planning.nested_steps import iter_all_steps
 from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
+    from coterie.engine.definition import Requirements
     from coterie.engine.model import Json, WorkflowSpec
 
 Functions = Mapping[str, Callable[..., Any]]
@@ -34,6 +36,8 @@ class PreparedWorkflow:
     spec: "WorkflowSpec"
     document: "dict[str, Json]"
     tree: Path
+    requirements: "Requirements" = ()
+    returned: Any = None
 
     @property
     def root(self) -> Path | None:
@@ -52,7 +56,8 @@ def prepare(workflow: object, root: Path | None = None) -> PreparedWorkflow:
 
     check_not_importing()
     if isinstance(workflow, Workflow):
-        return _prepare_spec(workflow.spec(), workflow.functions, root)
+        prepared = _prepare_spec(workflow.spec(), workflow.functions, root)
+        return replace(prepared, requirements=workflow.requirements, returned=workflow.returned)
     if isinstance(workflow, WorkflowSpec):
         return _prepare_spec(workflow, {}, root)
     if isinstance(workflow, str | Path):
@@ -126,19 +131,6 @@ def _resolve_import_path(name: str, names: Mapping[str, str]) -> str:
         f"unknown function {name!r}: registered names are only valid in the process that registered them",
         f"pass the function itself to the task, or its import path: module:{name}",
     )
-
-
-def iter_all_steps(steps: "Iterable[Json]") -> "Iterator[dict[str, Json]]":
-    """Yield all steps recursively, including compensations, map bodies and the steps of nested workflows."""
-    for step in steps:
-        yield step
-        config = step.get("config", {})
-        if "compensate" in step:
-            yield from iter_all_steps([step["compensate"]])
-        if step["type"] == "map" and isinstance(config.get("step"), dict):
-            yield from iter_all_steps([config["step"]])
-        if step["type"] == "workflow" and isinstance(config.get("document"), dict):
-            yield from iter_all_steps(config["document"]["steps"])
 
 
 # --- source tree detection ---

@@ -1,14 +1,19 @@
 """A handle to a workflow run on the coterie, as returned by `Client().submit(..., placement="job")`."""
 
+import json
 from collections.abc import Iterator, Mapping
+from functools import cache, cached_property
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import iter_lines
-from coterie.formats.documents import HistoryDocument, JobTestsDocument, RunDocument
+from coterie.formats.documents import HistoryDocument, JobDocument, JobTestsDocument, RunDocument
+from coterie_protocols.errors import UserError
 from coterie_protocols.results import is_failed_job
 
 if TYPE_CHECKING:
+    from coterie.client.run_results import ItemResult, ResultReader
     from coterie.engine.model import WorkflowSpec
 
 FINISHED_STATUSES: Final = frozenset({"success", "failure", "cancelled"})
@@ -37,7 +42,9 @@ class Run:
         spec: "WorkflowSpec | None" = None,
         placement: Literal["run", "job"] = "job",
         notes: tuple[str, ...] = (),
+        returned: Any = None,
     ) -> None:
+        self._returned = returned
         self._calls = calls
         self._spec = spec
         self._placement: Literal["run", "job"] = placement
@@ -72,22 +79,75 @@ class Run:
     def outputs(self) -> Mapping[str, Any]:
         """The workflow's outputs so far. For a GitHub Actions file, each job's outputs by job ID."""
         if self._spec is None:
-            return {job["id"]: job["outputs"] for job in self.document["jobs"] if job["outputs"]}
-        from coterie.engine.distributed.document import read_outputs
+            return {job["id"]: job["outputs"] for job in self._list_step_jobs() if job["outputs"]}
+        from coterie.engine.distributed.document import collect_outputs
 
-        return read_outputs(self.document, self._spec, self._placement)
+        return collect_outputs(self.results, self._spec, self._placement)
 
     @property
     def results(self) -> Mapping[str, Any]:
         """The results of completed steps, by step ID."""
-        from coterie.engine.distributed.document import read_results
+        return {step: self._reader.read_result(outputs) for step, outputs in self._list_completed().items()}
 
-        return read_results(self.document)
+    def result(self, step: str | None = None) -> Any:
+        """Wait like `wait`, and return the workflow function's value. With `step`, return that step's result at once.
+
+        Results are JSON, except for each `File`. Raise UserError if the result is unavailable.
+        """
+        if step is None:
+            return self.wait()._resolve_returned()
+        completed = self.refresh()._list_completed()
+        if step not in completed:
+            raise UserError(f"no step {step!r} has completed in {self.id}", "for a map's items, use items()")
+        return self._reader.read_result(completed[step])
+
+    def items(self, step: str) -> "list[ItemResult]":
+        """Return all items of a map in the order of its input, even if the run failed. This needs placement "job".
+
+        An item is "unfinished" until its batch has ended. Raise UserError if the map has not started.
+        """
+        return list(self._reader.read_items(step))
+
+    def _resolve_returned(self) -> Any:
+        from coterie.engine.distributed.payload import WORKFLOW_JOB_ID
+        from coterie.engine.functions.values import to_json_or_document
+        from coterie.engine.recording import resolve_handles
+
+        completed = self._list_completed()
+        read_returned = cache(self._reader.read_returned)
+        is_one_job = [job["id"] for job in self.document["jobs"]] == [WORKFLOW_JOB_ID]
+
+        def read(step: str) -> Any:
+            if self._placement == "run" or (is_one_job and step not in completed):
+                return read_returned().get(step)
+            return self._reader.read_result(completed[step]) if step in completed else None
+
+        if self._spec is not None:
+            return resolve_handles(self._returned, lambda handle: read(handle.step))
+        for job in self.document["jobs"]:
+            if returns := job["outputs"].get("returns"):
+                plain = json.dumps(to_json_or_document(json.loads(returns)))
+                return json.loads(plain, object_hook=lambda item: read(item["$result"]) if "$result" in item else item)
+        raise UserError("only the Run that `submit` returned has this workflow's value", 'name a step: result("total")')
+
+    @cached_property
+    def _reader(self) -> "ResultReader":
+        from coterie.client.run_results import ResultReader
+
+        return ResultReader(self._calls, self.id)
+
+    def _list_step_jobs(self) -> list[JobDocument]:
+        parts = {job for entry in self.document.get("maps", ()) for job in entry["parts"]}
+        return [job for job in self.document["jobs"] if job["id"] not in parts]
+
+    def _list_completed(self) -> dict[str, Mapping[str, str]]:
+        jobs = self._list_step_jobs()
+        return {job["id"]: job["outputs"] for job in jobs if job["outputs"].get("state") == "completed"}
 
     @property
     def errors(self) -> Mapping[str, str]:
         """The error messages of failed steps, by step ID."""
-        jobs = self.document["jobs"]
+        jobs = self._list_step_jobs()
         return {
             job["id"]: str(job["outputs"].get("error") or job["reason"])
             for job in jobs
@@ -97,7 +157,7 @@ class Run:
     @property
     def peers(self) -> Mapping[str, str]:
         """The machine that ran or is running each step, by step ID."""
-        jobs = self.document["jobs"]
+        jobs = self._list_step_jobs()
         return {job["id"]: str(job["peer"]) for job in jobs if job["peer"]}
 
     def refresh(self) -> "Run":
@@ -138,7 +198,9 @@ class Run:
         run. `secrets` override the original run's secrets. Raise RequestRejected if the run cannot be rerun.
         """
         request = {"failed": failed, "job": job, "secrets": dict(secrets or {})}
-        return Run(self._calls, self._calls.rerun(self.id, request), self._spec, self._placement, self.notes)
+        return Run(
+            self._calls, self._calls.rerun(self.id, request), self._spec, self._placement, self.notes, self._returned
+        )
 
     def cancel(self, reason: str = "") -> "Run":
         """Request cancellation of running and pending jobs, and return self without waiting."""
@@ -147,4 +209,7 @@ class Run:
 
     def logs(self, step: str, *, attempt: int | None = None, follow: bool = False) -> Iterator[str]:
         """Yield a step's log lines from the machine that ran it. With `follow`, continue until the step ends."""
-        return iter_lines(self._calls.log(self.id, step, attempt, follow))
+        parts = {job for entry in self.document.get("maps", ()) if entry["id"] == step for job in entry["parts"]}
+        ended = [job["id"] for job in self.document["jobs"] if job["id"] in parts and job["log"]]
+        batches = (line for job in ended for line in self.logs(job))
+        return chain(batches, iter_lines(self._calls.log(self.id, step, attempt, follow)))

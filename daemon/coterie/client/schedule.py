@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any, Final, Required, TypedDict, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, Required, TypedDict, get_args
 
 from coterie_protocols.errors import UserError
 
@@ -26,6 +26,7 @@ class ScheduleOptions(TypedDict, total=False):
     env: Mapping[str, str] | None
     missed: "MissedRunPolicy"
     overlap: "OverlapPolicy"
+    placement: Literal["run", "job"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +40,7 @@ class Schedule:
     env: Mapping[str, str]
     missed: "MissedRunPolicy"
     overlap: "OverlapPolicy"
+    placement: Literal["run", "job"]
 
 
 def parse_schedule(options: ScheduleOptions) -> Schedule:
@@ -60,6 +62,7 @@ def parse_schedule(options: ScheduleOptions) -> Schedule:
         env=_parse_env(options.get("env") or {}),
         missed=_parse_choice("missed", options.get("missed", "latest"), get_args(MissedRunPolicy)),
         overlap=_parse_choice("overlap", options.get("overlap", "allow"), get_args(OverlapPolicy)),
+        placement=_parse_choice("placement", options.get("placement", "run"), ("run", "job")),
     )
 
 

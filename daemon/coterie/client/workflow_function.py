@@ -8,7 +8,7 @@ from inspect import iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
 from coterie.engine.decorators import derive_id
-from coterie.engine.definition import Workflow
+from coterie.engine.definition import Requirements, Workflow
 from coterie.engine.recording import RECORDING, WorkflowBuilder, resolve_handles
 from coterie_protocols.errors import UserError
 
@@ -215,7 +215,13 @@ class WorkflowFunction(Generic[P, R]):
 def workflow(fn: Callable[P, R], /) -> WorkflowFunction[P, R]: ...
 @overload
 def workflow(
-    *, id: str = "", name: str = "", max_parallel: int = 0, fail_fast: bool = False, timeout: float | None = None
+    *,
+    id: str = "",
+    name: str = "",
+    max_parallel: int = 0,
+    fail_fast: bool = False,
+    timeout: float | None = None,
+    requirements: Requirements = (),
 ) -> Callable[[Callable[P, R]], WorkflowFunction[P, R]]: ...
 def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "", **words: Any) -> Any:
     """Turn a function into a workflow whose steps are the tasks that it calls.

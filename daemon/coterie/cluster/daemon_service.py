@@ -1,7 +1,7 @@
 """The implementation of the `Daemon` protocol: resolves ID prefixes, submits runs and streams logs."""
 
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from importlib.metadata import version
@@ -13,7 +13,8 @@ import trio
 from coterie.cluster.debugging.pause_views import list_pauses
 from coterie.cluster.diagnosis.authority import describe_unsafe_members, read_trigger, read_undeclared_trigger
 from coterie.cluster.diagnosis.voter_risks import find_voter_risk
-from coterie.cluster.interface import Values
+from coterie.cluster.interface import MapSummary, Values
+from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
@@ -106,6 +107,7 @@ class DaemonService:
     That data is not deleted until the machine's owner enables retention limits for it.
     """
     get_dashboard_address: Callable[[], str] = lambda: ""
+    map_summaries: Sequence[MapSummary] = ()
     uploads: UploadProgress = field(default_factory=UploadProgress)
     running_version: str = field(default_factory=lambda: version("coterie"))
     """Read at startup, because an upgrade changes the installed version while the daemon runs."""
@@ -234,12 +236,16 @@ class DaemonService:
         runs = sorted(runs, key=_get_submitted_ms, reverse=True)[:limit]
         replica, steps, now = self._replica, self.peer.steps, trio.current_time()
         return tuple(
-            build_run_view(replica, run, steps, now, read_undeclared_trigger(self.blobs, replica, run)) for run in runs
+            self._add_maps(build_run_view(replica, run, steps, now, read_undeclared_trigger(self.blobs, replica, run)))
+            for run in runs
         )
 
     def run(self, prefix: str) -> RunView:
         """Return a run. May raise NotFound."""
         return self._build_view(self._find_run(prefix))
+
+    def follow_run(self, run: str, cache: JobViewCache) -> RunView:
+        return self._build_view(self._find_run(run), cache)
 
     async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
         """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
@@ -280,11 +286,14 @@ class DaemonService:
         artifacts = (*self._replica.runs.get_artifacts(run), *renamed)
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
-    def _build_view(self, run: Run) -> RunView:
+    def _build_view(self, run: Run, cache: JobViewCache | None = None) -> RunView:
         op = run.submission.op if run.submission else None
         trigger = read_trigger(self.blobs, op.plan, op.event) if op else None
-        view = build_run_view(self._replica, run, self.peer.steps, trio.current_time(), trigger)
-        return replace(view, overtaken_by=self._replica.runs.find_overtaking_run(run, run.specs))
+        view = build_run_view(self._replica, run, self.peer.steps, trio.current_time(), trigger, cache)
+        return replace(self._add_maps(view), overtaken_by=self._replica.runs.find_overtaking_run(run, run.specs))
+
+    def _add_maps(self, view: RunView) -> RunView:
+        return replace(view, maps=tuple(entry for summarize in self.map_summaries for entry in summarize(view)))
 
     def _find_run(self, prefix: str) -> Run:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:

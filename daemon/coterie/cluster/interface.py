@@ -1,10 +1,11 @@
 """The protocols through which the API routes use the daemon."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import Literal, Protocol
 
+from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeptRunView
@@ -15,6 +16,7 @@ from coterie.cluster.views import (
     EnvironmentView,
     IsolationView,
     JobStepsView,
+    MapView,
     RunView,
     StatusView,
     ValueView,
@@ -52,6 +54,9 @@ class Environments(Protocol):
     def remove(self, name: str, repository: str = "") -> None:
         """Delete the rules of an environment. Raise NotFound if it has none."""
         ...
+
+
+MapSummary = Callable[[RunView], Iterable[MapView]]
 
 
 class RunViews(Protocol):
@@ -96,6 +101,10 @@ class Daemon(RunViews, Protocol):
     @property
     def isolation(self) -> IsolationView | None:
         """The isolation level of jobs on this machine."""
+        ...
+
+    def follow_run(self, run: str, cache: JobViewCache) -> RunView:
+        """Like `run`, for a watcher that asks after each change."""
         ...
 
     def get_status(self) -> StatusView:

@@ -20,6 +20,7 @@ from coterie.cluster.diagnosis.authority import (
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.rule_support import name_release
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
+from coterie.cluster.job_view_cache import JOBS_MIN, JobViewCache
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
@@ -56,6 +57,7 @@ def build_run_view(
     steps: Mapping[Cid, str | None],
     now: float = 0.0,
     trigger: PlannedTrigger | None = None,
+    cache: JobViewCache | None = None,
 ) -> RunView:
     """Build the view of a submitted run.
 
@@ -70,7 +72,14 @@ def build_run_view(
     else:
         names = _name_shown_tasks(run)
         shown = (view for view in views if view.spec.id in names)
-        jobs = tuple(_build_job_view(view, names[view.spec.id], replica, run, steps, now) for view in shown)
+
+        def build(view: TaskView) -> JobView:
+            return _build_job_view(view, names[view.spec.id], replica, run, steps, now)
+
+        if cache is None or len(views) < JOBS_MIN:
+            jobs = tuple(map(build, shown))
+        else:
+            jobs = tuple(cache.get(run.id, view, now, build) for view in shown)
     status = replica.runs.get_status(run)
     end_times = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
     if any(job.reused_from for job in jobs) and (ended_ms := replica.runs.get_ended_ms(run)):

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
+from coterie.formats.map_progress import FailedItem
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.names import RUN_CHARS_SHOWN as RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.finality import Finality
@@ -126,6 +127,29 @@ class JobView:
 
 
 @dataclass(frozen=True, slots=True)
+class MapView:
+    """A distributed map. The job with its `id` gathers the results of the jobs in `parts`.
+
+    `total` is null until its items are known. `rate` is in items per second. `failures` has the first failed items.
+    """
+
+    id: str
+    status: JobStatus
+    started_at: str | None
+    needs: tuple[str, ...]
+    total: int | None
+    done: int
+    failed: int
+    rate: float | None
+    remaining_s: float | None
+    summary: str
+    failures: tuple[FailedItem, ...]
+    parts: tuple[str, ...]
+    troubled_parts: tuple[str, ...]
+    """The parts that need rows of their own, because they have another problem than failed items."""
+
+
+@dataclass(frozen=True, slots=True)
 class RunView:
     """A run. Any peer can return it. `occasion` is the trigger key of a run that started automatically.
 
@@ -175,6 +199,7 @@ class RunView:
     cancelled_by_person: PersonView | None = None
     overtaken_by: str | None = None
     """A newer run that has started a protected job in the same group or environment. Null in lists."""
+    maps: tuple[MapView, ...] = ()
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:

@@ -1,5 +1,6 @@
 """The explicit Python API for defining workflows: `Task` and `Workflow`. See decorators.py for the decorator API."""
 
+import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict
@@ -12,6 +13,8 @@ from coterie.engine.functions.values import Leaf, encode_value, make_portable
 from coterie.engine.model import PRIORITY_NORMAL, InputSpec, Json, Merge, StepSpec, WorkflowSpec
 from coterie.engine.retry import NO_RETRY, RetryConfig
 from coterie_protocols.errors import UserError
+
+Requirements = Sequence[str] | str | os.PathLike[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,6 +30,9 @@ class TaskOptions:
 
     `merge` decides, from the outcomes of its dependencies, whether the step runs. `continue_on_error` makes a failure
     count as completed. `compensate` is a function that undoes the step if the execution fails later.
+
+    `rate`, such as "10/s" or "100/15m", limits how often the task starts, including retries. In a distributed run,
+    `runs_on` has the labels that its machine needs, and `batch_size` is the number of a map's items in each job.
     """
 
     timeout: float | None = None
@@ -41,6 +47,9 @@ class TaskOptions:
     merge: Merge = "none-failed"
     continue_on_error: bool = False
     compensate: "str | Callable[..., Any] | None" = None
+    rate: str | None = None
+    batch_size: int | None = None
+    runs_on: str | Sequence[str] = ()
 
     def retry_config(self) -> RetryConfig:
         """Return the retry policy from `retry` or `max_retries`. Raise UserError if both are set or one is invalid."""
@@ -55,6 +64,28 @@ class TaskOptions:
         if self.max_retries is not None:
             return RetryConfig(max_attempts=self.max_retries + 1)
         return (self.retry or NO_RETRY).normalize()
+
+
+def parse_distribution_options(options: TaskOptions) -> dict[str, Any]:
+    """Return the fields of a StepSpec for `rate`, `batch_size` and `runs_on`. Raise UserError if one is invalid."""
+    parsed: dict[str, Any] = {}
+    if options.rate is not None:
+        from coterie.formats.quantities import parse_rate  # slow to import
+
+        try:
+            parsed["rate"] = parse_rate(options.rate)
+        except ValueError as error:
+            raise UserError(f"rate {error}") from None
+    if options.batch_size is not None:
+        if type(options.batch_size) is not int or options.batch_size < 1:
+            raise UserError(f"batch_size must be a positive integer, got {options.batch_size!r}")
+        parsed["batch_size"] = options.batch_size
+    if options.runs_on:
+        labels = options.runs_on if isinstance(options.runs_on, list | tuple) else [options.runs_on]
+        if not all(isinstance(label, str) and label for label in labels):
+            raise UserError(f"runs_on must be a list of labels, got {options.runs_on!r}", 'write runs_on=["gpu"]')
+        parsed["runs_on"] = tuple(labels)
+    return parsed
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +135,7 @@ class Task(TaskOptions):
             key=self.key,
             tolerated=self.continue_on_error,
             compensate=self._build_compensation(name_of),
+            **parse_distribution_options(self),
         )
 
     def _build_call_config(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf) -> dict[str, Json]:
@@ -169,6 +201,9 @@ class Workflow:
 
     `max_parallel` limits concurrent steps; with 0 only the engine's limit applies. With `fail_fast`, the first failure
     cancels the running steps. `timeout` limits the whole execution, in seconds. A lower `priority` runs first.
+
+    `requirements` are the packages that distributed and scheduled runs install: a list for pip, or the path of a
+    requirements file in the source tree.
     """
 
     def __init__(
@@ -183,7 +218,11 @@ class Workflow:
         fail_fast: bool = False,
         timeout: float | None = None,
         priority: float = PRIORITY_NORMAL,
+        requirements: Requirements = (),
     ) -> None:
+        self.requirements = requirements
+        self.returned: Any = None
+        """What the workflow's function returned, with a `Handle` in place of each result."""
         self.id = id
         self.name = name or id
         self.functions: dict[str, Callable[..., Any]] = {}
@@ -279,3 +318,6 @@ class TaskOptionTypes(TypedDict, total=False):
     merge: Merge
     continue_on_error: bool
     compensate: str | Callable[..., Any] | None
+    rate: str | None
+    batch_size: int | None
+    runs_on: str | Sequence[str]

@@ -60,7 +60,8 @@ class StepSpec:
     the branch that each must have chosen. `if_` is a condition expression. A lower `priority` runs first. `resources`
     are held while the step runs: cpu in cores, memory and disk in bytes, others in the engine's units. Steps that share
     a `key` run one at a time. With `tolerated`, a failure counts as completed. `compensate` undoes the step if the
-    execution fails later. `line` and `column` are the source position, or 0.
+    execution fails later. `rate` is in starts per second; see `TaskOptions` for it, `batch_size` and `runs_on`.
+    `line` and `column` are the source position, or 0.
     """
 
     id: str
@@ -83,6 +84,9 @@ class StepSpec:
     compensate: "StepSpec | None" = None
     line: int = 0
     column: int = 0
+    rate: float = 0.0
+    batch_size: int = 0
+    runs_on: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

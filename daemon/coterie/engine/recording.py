@@ -114,6 +114,7 @@ class WorkflowBuilder:
                     "yet: create the object in a task that receives the result"
                 )
         self.workflow.add_needs(self._needs)
+        self.workflow.returned = returned
         return returned
 
     def _prepare_argument(self, leaf: Any) -> Any:

@@ -19,7 +19,7 @@ class EngineSettings:
 
     With `isolate_functions`, Python functions are imported from the execution's source tree and run in worker
     processes. `env` is the environment that steps see. `work_dir` holds the workspaces of executions. `niceness` is
-    added to this process's nice value for commands.
+    added to this process's nice value for commands. `python` is the default interpreter of worker processes.
     """
 
     max_concurrent_tasks: int = 10
@@ -35,3 +35,4 @@ class EngineSettings:
     env: Mapping[str, str] = field(default_factory=dict[str, str])
     work_dir: Path | None = None
     niceness: int = 0
+    python: Path | None = None

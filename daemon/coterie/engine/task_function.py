@@ -5,7 +5,7 @@ from dataclasses import fields
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
-from coterie.engine.definition import Item, TaskOptions
+from coterie.engine.definition import Item, TaskOptions, parse_distribution_options
 from coterie.engine.functions.binding import check_call
 from coterie.engine.functions.mapping import get_parameter_names, together
 from coterie.engine.handle import Handle
@@ -136,7 +136,9 @@ def check_options(options: Mapping[str, Any]) -> None:
     unknown = sorted(set(options) - _OPTIONS)
     if unknown:
         raise UserError(f"unknown task option {unknown[0]!r}", f"options: {', '.join(sorted(_OPTIONS))}")
-    TaskOptions(**cast("Any", options)).retry_config()
+    parsed = TaskOptions(**cast("Any", options))
+    parsed.retry_config()
+    parse_distribution_options(parsed)
     undo = options.get("compensate")
     if undo is not None and not callable(undo) and not isinstance(undo, str):
         raise UserError(f"compensate must be a function that undoes the task, got {undo!r}")

@@ -13,6 +13,7 @@ FEATURES: tuple[str, ...] = (
     "coterie.features.oidc",
     "coterie.features.images",
     "coterie.features.state",
+    "coterie.features.maps",
     "coterie.features.migration",
     "coterie.features.dashboard",
     "coterie.features.people",

@@ -9,7 +9,7 @@ from coterie.actions.runner.jobs.feature_actions import FeatureAction
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
-from coterie.cluster.interface import RunViews
+from coterie.cluster.interface import MapSummary, RunViews
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.inventory import Inventory
@@ -45,6 +45,7 @@ class Extensions(ApiExtensions):
     actions: dict[str, FeatureAction] = field(default_factory=dict[str, FeatureAction])
     """The implementations of actions that `runner/built_in` only declares."""
     stores: list[FeatureStore] = field(default_factory=list[FeatureStore])
+    map_summaries: list[MapSummary] = field(default_factory=list[MapSummary])
     job_tokens: TokenIssuer | None = None
     update_pull_request_comment: CommentUpdater | None = None
     may_quote_logs: Callable[[str], bool] = lambda _: False

@@ -209,6 +209,28 @@ class JobDocument(TypedDict):
     has_failed: NotRequired[bool]
 
 
+class FailedItemDocument(TypedDict):
+    index: int
+    input: str
+    error: str
+
+
+class MapDocument(TypedDict):
+    id: str
+    status: Literal["waiting", "queued", "running", "success", "failure", "cancelled", "skipped"]
+    started_at: str | None
+    needs: list[str]
+    total: int | None
+    done: int
+    failed: int
+    rate: float | None
+    remaining_s: float | None
+    summary: str
+    failures: list[FailedItemDocument]
+    parts: list[str]
+    troubled_parts: list[str]
+
+
 class RunDocument(TypedDict):
     run: str
     status: Literal["queued", "running", "success", "failure", "cancelled"]
@@ -241,6 +263,7 @@ class RunDocument(TypedDict):
     person: NotRequired[PersonDocument | None]
     cancelled_by_person: NotRequired[PersonDocument | None]
     overtaken_by: NotRequired[str | None]
+    maps: NotRequired[list[MapDocument]]
     schema: Literal["coterie.run/1"]
 
 

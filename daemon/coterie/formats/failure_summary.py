@@ -12,6 +12,9 @@ LINES_MAX: Final = 2_000
 """How many of a step's last lines are searched."""
 TAIL_CHARS_MAX: Final = 128 * 1024
 LINE_CHARS_MAX: Final = 300
+CAUSE_TITLE: Final = "Cause"
+"""The title of an error annotation with which a program says why it fails, whatever errors it has printed before."""
+_CAUSE_PREFIX: Final = f"##[error]{CAUSE_TITLE}: "
 _EXIT_CODE: Final = re.compile(r"(?:Process completed with )?exit code \d+\.?\Z")
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 _PATTERNS: Final = (
@@ -53,8 +56,11 @@ class OutputTail:
 
 
 def summarize_failure(output: Iterable[str]) -> str:
-    """Return the first failed assertion, else the first error, else the last line, else an empty string."""
-    stripped = (_COLOR.sub("", line[: 2 * LINE_CHARS_MAX]).strip()[:LINE_CHARS_MAX] for line in output)
+    """Return the stated cause, else the first failed assertion, else the first error, else the last line, if any."""
+    stripped = [_COLOR.sub("", line[: 2 * LINE_CHARS_MAX]).strip()[:LINE_CHARS_MAX] for line in output]
+    for line in reversed(stripped):
+        if line.startswith(_CAUSE_PREFIX):
+            return line.removeprefix(_CAUSE_PREFIX)
     lines = [line for line in stripped if not _NOISE.match(line)]
     matches = (match for pattern in _PATTERNS for line in lines if (match := re.match(pattern, line)))
     return next((match[1] for match in matches), _select_last_line(lines))

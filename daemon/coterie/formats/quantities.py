@@ -2,6 +2,7 @@
 
 import math
 import re
+from contextlib import suppress
 from typing import Annotated, Final
 
 from pydantic import BeforeValidator, Field, WithJsonSchema
@@ -23,6 +24,7 @@ _BYTES: Final = {
 }  # fmt: skip
 _PART: Final = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?({'|'.join(_SECONDS)})(?![a-z])")
 _DURATION: Final = re.compile(rf"(?:{_PART.pattern}\s*)+")
+_RATE: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]+)?) */ *(.+)")
 _SIZE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-zA-Z]*)")
 
 
@@ -39,6 +41,16 @@ def parse_duration_s(value: object) -> float:
     if not math.isfinite(seconds) or seconds < 0:
         raise ValueError(f"should be a duration of 0 or more, not {value!r}")
     return seconds
+
+
+def parse_rate(value: object) -> float:
+    """Convert a string such as `10/s` or `100/5m` to a number per second. Raise ValueError if invalid."""
+    if match := _RATE.fullmatch(str(value).strip()):
+        count, period = match.groups()
+        with suppress(ValueError, ZeroDivisionError):
+            if rate := float(count) / parse_duration_s(period if period[0].isdigit() else f"1{period}"):
+                return rate
+    raise ValueError(f"should be a rate above 0 such as '10/s', '30/m' or '100/15m', not {value!r}")
 
 
 def _lower_words(text: str) -> str:
@@ -77,3 +89,5 @@ Size = Annotated[
     ),
 ]
 """An amount of memory or disk space in bytes."""
+
+Rate = Annotated[float, BeforeValidator(parse_rate), WithJsonSchema({"type": "string", "pattern": "/"})]

@@ -29,6 +29,7 @@ from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.names import GROUP_CHARS_MAX as GROUP_CHARS_MAX
 from coterie_protocols.names import LABELS_MAX as LABELS_MAX
 from coterie_protocols.names import MS_MAX as MS_MAX
+from coterie_protocols.names import OUTPUT_CHARS_MAX as OUTPUT_CHARS_MAX
 from coterie_protocols.names import OUTPUTS_MAX as OUTPUTS_MAX
 from coterie_protocols.names import PENDING_MAX as PENDING_MAX
 from coterie_protocols.names import PLACEMENTS as PLACEMENTS
@@ -52,7 +53,6 @@ SERVER_LABEL: Final = "coterie:server"
 OPS_MAX = 64
 NEEDS_MAX = 512
 ATTEMPT_MAX = 1_000
-OUTPUT_CHARS_MAX = 16_384
 INPUTS_MAX = 64
 REASON_CHARS_MAX = 512
 ARTIFACTS_MAX = 100

@@ -8,22 +8,19 @@ from typing import Any, get_args
 
 import pytest
 
+from coterie import Run
 from coterie.actions.runner.jobs.contexts import build_needs_context
 from coterie.actions.runner.steps.conditions import build_needs_functions, decide_step
+from coterie.engine.distributed.checks import NotDistributableError, Placement
+from coterie.engine.distributed.conditions import CONDITION_NEEDS_MAX, build_job_condition
 from coterie.engine.distributed.document import (
-    CONDITION_NEEDS_MAX,
     EVENT,
-    JOB_TIMEOUT_MINUTES,
     DistributedPlan,
-    NotDistributableError,
-    Placement,
     add_outputs_step,
-    build_job_condition,
     plan_distribution,
-    read_outputs,
-    read_results,
 )
 from coterie.engine.distributed.job import NeededJob, build_initial_rows, extract_step_workflow
+from coterie.engine.distributed.job_builder import JOB_TIMEOUT_MINUTES
 from coterie.engine.distributed.payload import find_required_steps, read_payload
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.journal.port import StepRow
@@ -119,7 +116,7 @@ def test_user_text_is_never_evaluated_by_a_shell_or_expression() -> None:
     for text in ("quote '", "$HOME", "${{ missing", "etl:fetch", "$result"):
         assert text not in distribution.text
     assert plan_as_daemon(distribution).name == 'The "ETL" of $ {{ missing }}'
-    received, inputs = read_payload(json.loads(json.dumps(distribution.payload)))
+    received, inputs, _ = read_payload(json.loads(json.dumps(distribution.payload)))
     assert replace(received, steps=received.steps[:-1], outputs=spec.outputs) == replace(
         spec, steps=tuple(replace(step, line=0, column=0) for step in spec.steps)
     )
@@ -180,7 +177,7 @@ def test_placement_run_is_one_job() -> None:
     distribution = plan_distribution(spec, {}, placement="run", source=True)
     (job,) = plan_as_daemon(distribution).jobs
     assert (job.id, job.needs, job.steps[1].env, distribution.notes) == ("workflow", (), {}, ())
-    received, _ = read_payload(distribution.payload)
+    received, _, _ = read_payload(distribution.payload)
     assert (received.outputs, received.max_parallel, received.timeout_s) == (spec.outputs, 3, 60.0)
 
 
@@ -197,12 +194,14 @@ def test_reads_results_and_outputs_from_a_run() -> None:
         {"id": "c", "outputs": {}},
         {"id": "outputs", "outputs": {"state": "completed", "result": '{"y":[1]}'}},
     ]
-    assert read_results({"jobs": jobs}) == {"a": [1], "out": {"x": 1}, "outputs": {"y": [1]}}
-    assert read_outputs({"jobs": jobs}, spec, "job") == {"x": 1, "y": [1]}
-    assert read_outputs({"jobs": jobs[:1]}, spec, "job") == {}
+    assert Run(None, {"run": "r", "jobs": jobs}).results == {"a": [1], "out": {"x": 1}, "outputs": {"y": [1]}}
+    assert Run(None, {"run": "r", "jobs": jobs}, spec, "job").outputs == {"x": 1, "y": [1]}
+    assert Run(None, {"run": "r", "jobs": jobs[:1]}, spec, "job").outputs == {}
     whole = {"id": "workflow", "outputs": {"state": "completed", "result": '{"y":[1]}'}}
-    assert read_outputs({"jobs": [whole]}, spec, "run") == {"y": [1]}
-    assert read_outputs({"jobs": [{"id": "workflow", "outputs": {"state": "failed"}}]}, spec, "run") == {}
+    assert Run(None, {"run": "r", "jobs": [whole]}, spec, "run").outputs == {"y": [1]}
+    assert (
+        Run(None, {"run": "r", "jobs": [{"id": "workflow", "outputs": {"state": "failed"}}]}, spec, "run").outputs == {}
+    )
 
 
 # --- merge rules ---
@@ -246,7 +245,7 @@ def test_a_job_starts_where_the_engine_would_run_the_step(merge: Merge, count: i
         expected = runs(spec, rows)
         assert (ends, starts(build_job_condition(last, spec), needs)) == (ends, expected)
         part = extract_step_workflow(spec, last)
-        assert (ends, runs(part, build_initial_rows(part, "last", needs, 1))) == (ends, expected)
+        assert (ends, runs(part, build_initial_rows(part, "last", needs, 1, None))) == (ends, expected)
 
 
 @pytest.mark.parametrize(("arm", "expected"), [("it's", True), ("other", False), ("", False), (None, False)])
@@ -270,8 +269,8 @@ def test_oversized_condition_is_evaluated_in_the_job() -> None:
     assert jobs["after"].if_ == "always() && (needs.last.result == 'success' && needs.last.outputs.state != 'skipped')"
     part = extract_step_workflow(spec, spec.steps[-3])
     needs = dict.fromkeys(ids, NeededJob("success", {"state": "completed"}))
-    assert runs(part, build_initial_rows(part, "last", needs, 1))
-    assert not runs(part, build_initial_rows(part, "last", {**needs, ids[7]: NeededJob("failure", {})}, 1))
+    assert runs(part, build_initial_rows(part, "last", needs, 1, None))
+    assert not runs(part, build_initial_rows(part, "last", {**needs, ids[7]: NeededJob("failure", {})}, 1, None))
 
 
 def test_an_ordinary_condition_can_be_read() -> None:
@@ -299,21 +298,21 @@ def test_extracted_workflow_has_the_step_and_its_inputs() -> None:
 
 def test_earlier_attempts_of_other_peers_count_as_lost() -> None:
     part = flow(value("a"))
-    assert build_initial_rows(part, "a", {}, 1) == []
-    (row,) = build_initial_rows(part, "a", {}, 3)
+    assert build_initial_rows(part, "a", {}, 1, None) == []
+    (row,) = build_initial_rows(part, "a", {}, 3, None)
     assert (row.state, row.attempt, row.lost) == ("running", 2, 1)
     machine = ExecutionMachine.restore(StepGraph.from_spec(part), [row], 0)
     machine.begin(0)
     machine.wake(0)
     machine.mark_started(0, 0)
     assert (machine.row(0).attempt, machine.row(0).lost) == (3, 2)
-    (row,) = build_initial_rows(part, "a", {}, 900)
+    (row,) = build_initial_rows(part, "a", {}, 900, None)
     assert row.attempt < 10
 
 
 def test_missing_dependency_result_raises() -> None:
     with pytest.raises(UserError, match="result of a dependency of this step is missing"):
-        build_initial_rows(flow(value("a"), value("b", "a")), "b", {}, 1)
+        build_initial_rows(flow(value("a"), value("b", "a")), "b", {}, 1, None)
 
 
 # --- unsupported workflows ---

@@ -211,7 +211,7 @@ def test_failure_is_reported_with_its_class(etl: Job) -> None:
     broken = etl.run("broken")
     assert (broken.code, broken.outputs["state"], broken.outputs["result"]) == (1, "failed", "null")
     assert broken.outputs["error"] == "failure: no good"
-    assert broken.lines[-1] == "::error::failure: no good"
+    assert broken.lines[-1] == "::error title=Cause::failure: no good"
     assert "ValueError: no good" in broken.lines
 
 
@@ -232,7 +232,7 @@ def test_oversized_or_unserializable_result_fails(tmp_path: Path, kind: str) -> 
                 f"job outputs are limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes)"
                 in outcome.lines[-1]
             )
-            assert "placement run" in outcome.lines[-1]
+            assert "release 0.6" in outcome.lines[-1]
 
 
 @pytest.mark.slow
@@ -275,7 +275,7 @@ def test_a_whole_workflow_that_fails(tmp_path: Path) -> None:
     )
     outcome = Job(tmp_path, spec, "run").run("")
     assert (outcome.code, outcome.outputs["state"]) == (1, "failed")
-    assert outcome.lines[-1].startswith("::error::one: the script ended with")
+    assert outcome.lines[-1].startswith("::error title=Cause::one: the script ended with")
     assert "[two] skipped: one failed" in outcome.lines
 
 

@@ -61,7 +61,7 @@ def test_secrets_reach_the_steps_by_variables() -> None:
 def test_the_workflow_reaches_its_step_as_it_was_registered(tmp_path: Path) -> None:
     script = get_script(build_text())
     assert "${{" not in script
-    spec, inputs = read_payload(json.loads(run_script(script, tmp_path).stdout))
+    spec, inputs, _ = read_payload(json.loads(run_script(script, tmp_path).stdout))
     assert (spec.steps[0].config, inputs) == (SPEC.steps[0].config, {"day": "monday"})
 
 

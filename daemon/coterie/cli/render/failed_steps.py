@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.log_blocks import split_lines
 from coterie.cli.render.log_text import format_log_line
+from coterie.cli.render.maps import find_merged_jobs
 from coterie.cli.render.output import colorize, print_text
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.failure_summary import explain_exit_code, explain_step_failure
@@ -67,7 +68,8 @@ def fetch_failed_steps(
     view, records = parse_run(run), parse_steps(jobs)
     if "folder" in run:  # unlike a run that a coterie places as a whole, a local run has one log for each job
         view = replace(view, placement="job")
-    failed = {job.id: job for job in find_failed_jobs(view)}
+    merged = find_merged_jobs(run)
+    failed = {job.id: job for job in find_failed_jobs(view) if job.id not in merged}
     failed_steps: dict[str, FailedStep] = {}
     for job in (failed[record.id] for record in records if record.id in failed):
         failure = diagnose_failure(job, records)

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, TypedDict
 
+from coterie.cli.render.maps import merge_map_jobs
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
 from coterie.formats.multiaddrs import shorten_peer_id as shorten_peer_id
@@ -94,7 +95,7 @@ def list_shown_jobs(run: "RunDocument") -> list["JobDocument"]:
         caller = job["id"]
         while caller := caller.rpartition(CALL_SEPARATOR)[0]:
             called.setdefault(caller, []).append(job)
-    return [job for job in run["jobs"] if job["id"] not in called or _has_own_problem(job, called[job["id"]])]
+    return [job for job in merge_map_jobs(run) if job["id"] not in called or _has_own_problem(job, called[job["id"]])]
 
 
 def _has_own_problem(caller: "JobDocument", called: list["JobDocument"]) -> bool:

@@ -30,6 +30,7 @@ from coterie.cli.render.formatting import (
     seconds_between,
 )
 from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
+from coterie.cli.render.maps import find_merged_jobs
 from coterie.cli.render.output import STATUS_STYLES
 from coterie.cli.render.terminal_text import pad_to_width, sanitize_document, visible_width
 from coterie.cli.runs.follow import (
@@ -77,7 +78,8 @@ def watch_run_live(client: Client, follower: RunFollower) -> RunDocument:
         finished = follower.is_finished(run)
         if any(job["peer"] and job["peer"] not in names for job in run["jobs"]):
             names = map_peer_names(client.members())
-        tails.follow(job["id"] for job in run["jobs"] if job["status"] == "running")
+        merged = find_merged_jobs(run)
+        tails.follow(job["id"] for job in run["jobs"] if job["status"] == "running" and job["id"] not in merged)
         rows = None if finished else max(console.height - 2, 4)
         has_failed = finished and run["status"] == "failure"
         shown = explain_failures(run, client.run_steps(run["run"])["jobs"]) if has_failed else run

@@ -32,6 +32,7 @@ from coterie.cli.render.insights import (
     format_pending_deployments,
     format_tests,
 )
+from coterie.cli.render.maps import find_merged_jobs, format_failed_items
 from coterie.cli.render.omissions import format_omissions
 from coterie.cli.render.output import (
     STATUS_STYLES,
@@ -291,6 +292,11 @@ def _format_row(job: JobDocument, names: Mapping[str, str]) -> list[str]:
 def print_steps(run: RunDocument, jobs: Sequence[JobStepsDocument], everything: bool) -> None:
     """Print the steps of failed jobs, or of all jobs with `everything`, and then the annotations, errors first."""
     run, jobs = sanitize_document(run), sanitize_document(jobs)
+    if items := [f"  {flatten_line(line)}" for line in format_failed_items(run)]:
+        print_tests(["Failed items", *items])
+    if not everything:
+        merged = find_merged_jobs(run)
+        jobs = [job for job in jobs if job["id"] not in merged]
     failed = {job["id"] for job in run["jobs"] if job["status"] in ("failure", "cancelled")}
     names = {job["id"]: job["id"] for job in jobs} | map_job_names(run)
     for job in jobs:

@@ -39,6 +39,7 @@ from coterie.cli.render.formatting import (
 )
 from coterie.cli.render.insights import fetch_test_histories, format_tests
 from coterie.cli.render.log_text import format_log_line
+from coterie.cli.render.maps import merge_map_jobs
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.render.run_list import format_run_name
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
@@ -303,7 +304,7 @@ def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
             print_message(flatten_line(last_note := run["finality_note"]))
         if (failed := {job["id"] for job in list_failed_jobs(run)}) != explained:
             explained, steps = failed, client.run_steps(run["run"])["jobs"]
-        for job in sanitize_document(explain_failures(run, steps)["jobs"]):
+        for job in sanitize_document(merge_map_jobs(explain_failures(run, steps))):
             if job["peer"] and job["peer"] not in names:
                 names = {**names, **_fetch_peer_names(client)}
             line = format_job_line(job, names)

@@ -73,7 +73,8 @@ def register(
     The file and its source tree are stored as they are now, so register again after a change. To follow the
     repository's commits instead, use `coterie repository add`.
 
-    A `coterie: 1` file contains no schedule: pass one, such as --cron '0 3 * * *'. It runs on this machine.
+    A `coterie: 1` file contains no schedule: pass one, such as --cron '0 3 * * *'. It runs on this machine,
+    unless you add --placement job.
     """
     client = get_client(socket)
     if is_engine_workflow(file):
@@ -105,13 +106,14 @@ def _register_engine_file(
     if not cron:
         raise UserError(f"{file} has no schedule", "add --cron, such as --cron '0 3 * * *' for 03:00 UTC every day")
     explicit_options = check_schedule_options(click.get_current_context())
+    placement: Any = options["placement"] if "placement" in explicit_options else "run"
     prepared = prepare_file(file)
     return register_scheduled(
         client,
         name or prepared.spec.id,
         prepared,
         parse_inputs(prepared.spec, options["inputs"]),
-        parse_schedule({"cron": cron, "missed": missed, "overlap": overlap}),
+        parse_schedule({"cron": cron, "missed": missed, "overlap": overlap, "placement": placement}),
         priority=options["priority"] if "priority" in explicit_options else None,
         with_source=not options["no_source"],
         on_warning=print_message,

@@ -231,7 +231,7 @@ def _get_explicit_options(context: click.Context) -> set[str]:
 def check_schedule_options(context: click.Context) -> set[str]:
     """Return the explicit options of `register` for a `coterie: 1` file. Raise UserError for unsupported ones."""
     explicit_options = _get_explicit_options(context)
-    _reject(explicit_options & {*ACTIONS_OPTIONS, "placement"}, "GitHub Actions workflows")
+    _reject(explicit_options & ACTIONS_OPTIONS, "GitHub Actions workflows")
     return explicit_options
 
 
@@ -249,7 +249,8 @@ def _submit_engine_file(
     from coterie.client.distributed import submit_distributed
     from coterie.client.request import prepare_file, upload_tree
 
-    _reject(explicit_options & ACTIONS_OPTIONS, "GitHub Actions workflows")
+    unsupported = ACTIONS_OPTIONS - {"care"} if "placement" in explicit_options else ACTIONS_OPTIONS
+    _reject(explicit_options & unsupported, "GitHub Actions workflows")
     prepared = prepare_file(options["file"])
     key, with_source = options["key"], not options["no_source"]
     priority = options["priority"] if "priority" in explicit_options else None
@@ -257,7 +258,9 @@ def _submit_engine_file(
         if key is not None:
             raise UserError("--key applies only to executions on this machine", "omit --key or --placement")
         inputs = parse_inputs(prepared.spec, options["inputs"])
-        run = submit_distributed(client, prepared, inputs, options["placement"], priority, with_source, print_message)
+        run = submit_distributed(
+            client, prepared, inputs, options["placement"], priority, with_source, print_message, options["care"]
+        )
         for note in run.notes:
             print_message(f"note: {note}")
         return run.document

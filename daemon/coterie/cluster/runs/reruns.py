@@ -26,7 +26,7 @@ from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.names import STATE_LABEL
+from coterie_protocols.names import ITEMS_SUFFIX, STATE_LABEL
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.authority.trust import describe_origin
@@ -242,6 +242,8 @@ class RerunPlanner:
 
     def _resolve_job(self, run: Run, submission: Submission, job: str) -> str:
         """Resolve the user's job name to a job key, or to the ID of one matrix job. May raise NotFound."""
+        if job + ITEMS_SUFFIX in run.specs:  # the job with a map's ID would only gather the same results again
+            return job + ITEMS_SUFFIX
         is_exact = job in run.specs or any(spec.job == job for spec in run.specs.values())
         name_matches = (
             [] if is_exact else [run.specs[id] for name, id in self._iter_job_names(run, submission) if name == job]

@@ -2,26 +2,42 @@
 
 import json
 import secrets
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, cast
 
-from coterie.engine.distributed.payload import STEP_VARIABLE, find_required_steps, read_json, read_payload
+from coterie.engine.distributed.payload import (
+    BATCH_VARIABLE,
+    ROLE_VARIABLE,
+    STATE_DIR,
+    STEP_VARIABLE,
+    WORKFLOW_JOB_ID,
+    RunOptions,
+    find_required_steps,
+    read_json,
+    read_payload,
+)
+from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_journal
 from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
 from coterie.engine.executor.state import ExecutionState
+from coterie.engine.functions.archives import Archives, open_job_archives
+from coterie.engine.functions.values import to_plain_json_bytes
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
-from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, Status
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import INLINE_OUTPUTS_BYTES_MAX, OUTPUT_CHARS_MAX, Status
 
 NULL: Final = "null"
-RUNNER_VARIABLES: Final = frozenset({STEP_VARIABLE, "GITHUB_OUTPUT", "GITHUB_ENV", "GITHUB_PATH", "GITHUB_STATE"})
+RUNNER_VARIABLES: Final = frozenset(
+    {STEP_VARIABLE, ROLE_VARIABLE, BATCH_VARIABLE, "GITHUB_OUTPUT", "GITHUB_ENV", "GITHUB_PATH", "GITHUB_STATE"}
+)
 """Variables that the job's process uses to communicate with the runner. Child processes do not inherit them."""
 
-RESULT_BYTES_MAX: Final = 3 * OUTPUT_CHARS_MAX
-"""Maximum size of a result in UTF-8. The entire event that reports a job must fit in 64 KiB."""
+RESULT_BYTES_MAX: Final = INLINE_OUTPUTS_BYTES_MAX - 2048
+"""Maximum size of a result in UTF-8 that fits in the event of its job, beside the other outputs."""
 
 ERROR_CHARS_MAX: Final = 1000
 SUCCESS_STATES: Final = frozenset({"completed", "skipped"})
@@ -34,6 +50,14 @@ class NeededJob:
 
     result: Status
     outputs: Mapping[str, str]
+
+    def read_result(self, archives: Archives) -> bytes:
+        """Return the JSON that functions receive. Raise UserError if it is unavailable."""
+        if artifact := self.outputs.get("artifact"):
+            return archives.read(artifact, RESULT_MEMBER)
+        if not self.outputs.get("result"):  # the runner drops such an output
+            raise UserError("the result of a dependency contains a secret", "read the secret in each step instead")
+        return (self.outputs.get("value") or self.outputs["result"]).encode()
 
 
 def extract_step_workflow(spec: WorkflowSpec, step: StepSpec) -> WorkflowSpec:
@@ -57,7 +81,9 @@ def _build_stub(step: StepSpec, required_ids: set[str]) -> StepSpec:
     return StepSpec(step.id, "process", needs, step.name, {"expression": NULL}, merge="ended")
 
 
-def build_initial_rows(part: WorkflowSpec, step: str, needs: Mapping[str, NeededJob], attempt: int) -> list[StepRow]:
+def build_initial_rows(
+    part: WorkflowSpec, step: str, needs: Mapping[str, NeededJob], attempt: int, archives: Archives
+) -> list[StepRow]:
     """Build the initial journal rows: the other steps have finished, and earlier attempts of `step` were lost.
 
     An attempt on a peer that failed is treated like an attempt in an engine that crashed.
@@ -66,22 +92,22 @@ def build_initial_rows(part: WorkflowSpec, step: str, needs: Mapping[str, Needed
     rows: list[StepRow] = []
     for position, other in enumerate(part.steps):
         if other.id != step:
-            rows.append(replace(_build_dependency_row(position, needs.get(other.id)), ended_ms=now_ms))
+            rows.append(replace(_build_dependency_row(position, needs.get(other.id), archives), ended_ms=now_ms))
         elif attempt > 1:
             lost = min(attempt - 1, LOST_ATTEMPTS_MAX - 1)
             rows.append(StepRow(position, "running", attempt=lost, lost=lost - 1, ready_ms=now_ms, started_ms=now_ms))
     return rows
 
 
-def _build_dependency_row(position: int, need: NeededJob | None) -> StepRow:
+def _build_dependency_row(position: int, need: NeededJob | None, archives: Archives) -> StepRow:
     if need is None:
         raise UserError("the result of a dependency of this step is missing", "submit the workflow again")
     state, arm = need.outputs.get("state", ""), need.outputs.get("arm")
     if need.result == "skipped" or (need.result == "success" and state == "skipped"):
         return StepRow(position, "skipped")
     if need.result == "success" and state == "completed":
-        result = need.outputs.get("value") or need.outputs.get("result", NULL)
-        return StepRow(position, "completed", attempt=1, result=None if result == NULL else result.encode(), arm=arm)
+        result = need.read_result(archives)
+        return StepRow(position, "completed", attempt=1, result=None if result == NULL.encode() else result, arm=arm)
     if need.result == "cancelled":
         return StepRow(position, "cancelled")
     reason = need.outputs.get("error", "")
@@ -107,6 +133,20 @@ class JobAssignment:
     temporary: Path
     output: Path
     env: Mapping[str, str]
+    options: RunOptions | None
+    role: str
+    """The job's part in a divided map, if any."""
+    batch: int
+
+    @property
+    def archives(self) -> Archives:
+        return open_job_archives(self.temporary)
+
+    @property
+    def outbox(self) -> Path:
+        """The directory of the files that tasks return, which has the name of their artifact."""
+        owner = name_journal(self.step, self.batch) if self.role == "batch" else self.step or WORKFLOW_JOB_ID
+        return self.temporary / STATE_DIR / f"{owner}.files"
 
     def build_spec(self) -> WorkflowSpec:
         """Return the part of the workflow that this job runs. Raise UserError if the step does not exist."""
@@ -129,7 +169,7 @@ class JobAssignment:
 def read_assignment(environ: Mapping[str, str], cwd: Path) -> JobAssignment:
     """Read the assignment from the runner's environment variables. Raise UserError if one is missing."""
     try:
-        spec, inputs = read_payload(read_json(Path(environ["GITHUB_EVENT_PATH"])))
+        spec, inputs, options = read_payload(read_json(Path(environ["GITHUB_EVENT_PATH"])))
         return JobAssignment(
             spec=spec,
             inputs=inputs,
@@ -142,6 +182,9 @@ def read_assignment(environ: Mapping[str, str], cwd: Path) -> JobAssignment:
             temporary=Path(environ["RUNNER_TEMP"]),
             output=Path(environ["GITHUB_OUTPUT"]),
             env={name: value for name, value in environ.items() if name not in RUNNER_VARIABLES},
+            options=options,
+            role=environ.get(ROLE_VARIABLE, ""),
+            batch=int(environ.get(BATCH_VARIABLE, 1)) - 1,
         )
     except KeyError as error:
         raise UserError(
@@ -171,6 +214,22 @@ class StepReport:
     result: str = NULL
     error: str = ""
     value: str = ""
+    other_outputs: Mapping[str, str] = field(default_factory=dict[str, str])
+
+    @classmethod
+    def from_result(cls, data: bytes | None, arm: str = "") -> "StepReport":
+        """Return the report of a completed step, given its result as the journal stores it."""
+        value = NULL if data is None else data.decode()
+        result = to_plain_json_bytes(value.encode()).decode()
+        return cls("completed", arm, result, value="" if value == result else value)
+
+    @property
+    def size(self) -> int:
+        return len(self.result.encode()) + len(self.value.encode())
+
+    @property
+    def fits_in_outputs(self) -> bool:
+        return max(len(self.result), len(self.value)) <= OUTPUT_CHARS_MAX and self.size <= RESULT_BYTES_MAX
 
     @property
     def ok(self) -> bool:
@@ -179,26 +238,29 @@ class StepReport:
 
     def enforce_size_limit(self, subject: str) -> "StepReport":
         """Return this report, or a failure if the result is too large for job outputs. `subject` names its producer."""
-        size = len(self.result.encode()) + len(self.value)
-        if max(len(self.result), len(self.value)) <= OUTPUT_CHARS_MAX and size <= RESULT_BYTES_MAX:
+        if self.fits_in_outputs:
             return self
         error = (
-            f"{subject} returned {len(self.result)} characters ({size} bytes) of JSON, but job outputs are limited "
-            f"to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes): write the data to shared storage and "
-            "return its location, or submit with placement run"
+            f"{subject} returned {len(self.result)} characters ({self.size} bytes) of JSON, but job outputs are "
+            f"limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes): write the data to shared storage, "
+            "or submit the workflow again once its machines run release 0.6"
         )
         return replace(self, state="failed", arm="", result=NULL, value="", error=error)
 
     def write(self, path: Path) -> None:
-        """Append the outputs to the GITHUB_OUTPUT file. Source: docs.github.com, "Workflow commands"."""
-        delimiter = f"end-{secrets.token_hex(16)}"
-        outputs = {"state": self.state, "arm": self.arm, "result": self.result}
+        outputs = {"state": self.state, "arm": self.arm, "result": self.result, **self.other_outputs}
         outputs["error"] = self.error[:ERROR_CHARS_MAX]
         if self.value:
             outputs["value"] = self.value
-        with path.open("a", encoding="utf-8") as file:
-            for name, value in outputs.items():
-                file.write(f"{name}<<{delimiter}\n{value}\n{delimiter}\n")
+        write_outputs(path, outputs)
+
+
+def write_outputs(path: Path, outputs: Mapping[str, str]) -> None:
+    """Append outputs to the GITHUB_OUTPUT file. Source: docs.github.com, "Workflow commands"."""
+    delimiter = f"end-{secrets.token_hex(16)}"
+    with path.open("a", encoding="utf-8") as file:
+        for name, value in outputs.items():
+            file.write(f"{name}<<{delimiter}\n{value}\n{delimiter}\n")
 
 
 def serialize_outputs(outputs: Mapping[str, Json]) -> str:
@@ -209,6 +271,10 @@ def serialize_outputs(outputs: Mapping[str, Json]) -> str:
 def format_workflow_command(name: str, text: str) -> str:
     """Format a workflow command for the runner. Source: docs.github.com, "Workflow commands"."""
     return f"::{name}::" + text.replace("%", "%25").replace("\r", "%0D").replace("\n", "%0A")
+
+
+def print_line(line: str) -> None:
+    sys.stdout.write(f"{line}\n")
 
 
 class StepPrinter:

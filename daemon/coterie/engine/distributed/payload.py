@@ -5,14 +5,17 @@ subject to size limits on environment variables.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, cast
 
+from coterie.engine.distributed.division import MapLimits
 from coterie.engine.functions import binding
 from coterie.engine.functions.values import contains_markers
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
-from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_json
+from coterie.engine.planning.nested_steps import iter_all_steps
+from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_bytes
 from coterie.engine.templates import find_condition_references, find_template_references
 from coterie_protocols.errors import UserError
 
@@ -23,6 +26,16 @@ SCHEMA_WITH_VALUES: Final = "coterie.spread/2"
 
 Older peers reject it, because they would pass the wrong arguments.
 """
+
+SCHEMA_WITH_OPTIONS: Final = "coterie.spread/3"
+
+WORKFLOW_JOB_ID: Final = "workflow"
+"""The ID of the job that runs an entire workflow on one peer."""
+
+ROLE_VARIABLE: Final = "COTERIE_MAP_ROLE"
+BATCH_VARIABLE: Final = "COTERIE_MAP_BATCH"
+STATE_DIR: Final = "coterie-state"
+"""The directory in RUNNER_TEMP with the journal of a batch, and with the files that a job's tasks return."""
 
 STEP_VARIABLE: Final = "COTERIE_STEP"
 """The environment variable that names the step for a job to run. If unset, the job runs the whole workflow."""
@@ -35,32 +48,60 @@ OUTPUT_NAMES: Final = ("state", "arm", "result", "value", "error")
 - `result`: the result as JSON.
 - `value`: the result as functions receive it, if JSON cannot represent it. Older peers do not write or read this.
 - `error`: the failure message.
+
+With `RunOptions`, `artifact` names the artifact that has a large result instead, and the first job has `returns`.
 """
+
+MACHINE_RESOURCES: Final = frozenset({"cpu", "memory", "disk", "gpu"})
+"""Resources that describe a machine's capacity. All other resources are user-defined."""
 
 COMMAND: Final = 'exec "$COTERIE_PYTHON" -P -m coterie.engine.remote_step'
 
 
-def build_payload(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, Json]:
+@dataclass(frozen=True, slots=True)
+class RunOptions:
+    """What the jobs of release 0.6 get besides the workflow.
+
+    `returned_steps` are those whose results are in the workflow's value. `returns` is that value as JSON text, with
+    references to those steps, for clients that lack the workflow's function. `maps` has the maps that are divided.
+    """
+
+    requirements: Sequence[str] = ()
+    returned_steps: Sequence[str] = ()
+    returns: str = ""
+    maps: Mapping[str, MapLimits] = field(default_factory=dict[str, MapLimits])
+
+
+def build_payload(spec: WorkflowSpec, inputs: Mapping[str, Json], options: RunOptions | None) -> dict[str, Json]:
     """Build the event payload of a run."""
-    workflow = spec_to_json(spec)
-    schema = SCHEMA_WITH_VALUES if contains_markers(workflow) else SCHEMA
-    return {KEY: {"schema": schema, "workflow": workflow, "inputs": dict(inputs)}}
+    workflow = json.loads(spec_to_bytes(spec))
+    document = {"workflow": workflow, "inputs": dict(inputs)}
+    if options is not None:
+        return {KEY: {"schema": SCHEMA_WITH_OPTIONS, **document, "options": asdict(options)}}
+    for step in iter_all_steps(workflow["steps"]):  # older releases reject these keys, and no job reads them
+        step.pop("runs_on", None)
+        step.pop("batch_size", None)
+    return {KEY: {"schema": SCHEMA_WITH_VALUES if contains_markers(workflow) else SCHEMA, **document}}
 
 
-def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json]]:
-    """Return the workflow and its inputs. Raise UserError if the event has no workflow that this version supports."""
+def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json], RunOptions | None]:
+    """Return the workflow, its inputs and its options. Raise UserError if this version does not support the event."""
     payload = cast("dict[str, Any]", event).get(KEY) if isinstance(event, dict) else None
     if not isinstance(payload, dict):
         raise UserError(
             "the event of this run does not contain an engine workflow", "start the run with `coterie workflow submit`"
         )
     document = cast("dict[str, Any]", payload)
-    if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES):
+    if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES, SCHEMA_WITH_OPTIONS):
         raise UserError(
-            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_WITH_VALUES}",
+            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_WITH_OPTIONS}",
             "upgrade all peers to the same version of coterie",
         )
-    return spec_from_json(document["workflow"]), dict(document["inputs"])
+    options = None
+    if "options" in document:
+        maps = {step: MapLimits(**limits) for step, limits in document["options"]["maps"].items()}
+        options = RunOptions(**document["options"] | {"maps": maps})
+    return spec_from_json(document["workflow"]), dict(document["inputs"]), options
 
 
 def read_json(path: Path) -> object:

@@ -5,14 +5,13 @@ from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Any, Final
 
+from coterie.engine.distributed.checks import Placement
 from coterie.engine.distributed.document import (
-    ANY_PEER,
     EVENT,
-    WORKFLOW_JOB_ID,
-    list_resource_labels,
+    Distribution,
     plan_distribution,
 )
-from coterie.engine.distributed.payload import COMMAND
+from coterie.engine.distributed.job_builder import ANY_PEER
 from coterie.engine.model import Json, WorkflowSpec
 
 HEREDOC_DELIMITER: Final = "END_OF_WORKFLOW"
@@ -21,7 +20,7 @@ _SCRIPT: Final = f"""\
 %s
 {HEREDOC_DELIMITER}
 export GITHUB_EVENT_PATH="$RUNNER_TEMP/workflow.json"
-{COMMAND}
+%s
 """
 _INTERPRETER_CHECK: Final = """\
 command -v %s > /dev/null || {
@@ -41,8 +40,10 @@ def build_scheduled_workflow(
     python: str | None,
     env: Mapping[str, str],
     source: bool,
+    placement: Placement = "run",
+    distribution: Distribution | None = None,
 ) -> str:
-    """Return a workflow file that runs the whole workflow on one machine with `labels`.
+    """Return a workflow file whose jobs run on machines with `labels`.
 
     `python` is the interpreter for its functions. `env` holds environment variables for the steps. They may contain
     GitHub Actions expressions, which is how secrets are passed.
@@ -50,15 +51,19 @@ def build_scheduled_workflow(
     A schedule event has no payload, so the script embeds the workflow and substitutes it for the event file. This works
     on peers of every release. Raise InvalidWorkflow, BadInputs or NotDistributableError.
     """
-    plan = plan_distribution(spec, inputs, placement="run", source=source)
+    plan = plan_distribution(spec, inputs, placement=placement, source=source, distribution=distribution)
     document: dict[str, Any] = json.loads(plan.text)
     zone = {"timezone": timezone} if timezone else {}
     document["on"] = {"schedule": [{"cron": cron, **zone} for cron in crons], EVENT: {}}
-    job = document["jobs"][WORKFLOW_JOB_ID]
-    job["runs-on"] = [ANY_PEER, *labels, *list_resource_labels(spec.steps)]
-    if env:
-        job["steps"][-1]["env"] = dict(env)
-    job["steps"][-1]["run"] = _SCRIPT % (_build_interpreter_check(python), _dump_payload(plan.payload))
+    payload = _dump_payload(plan.payload)
+    for job in document["jobs"].values():
+        own_labels = () if job["runs-on"] == ANY_PEER else job["runs-on"]
+        job["runs-on"] = list(dict.fromkeys((ANY_PEER, *labels, *own_labels)))
+        for step in job["steps"]:
+            if "run" in step:
+                step["run"] = _SCRIPT % (_build_interpreter_check(python), payload, step["run"])
+                if env:
+                    step["env"] = {**env, **step.get("env", {})}
     return json.dumps(document, ensure_ascii=False, indent=1)
 
 

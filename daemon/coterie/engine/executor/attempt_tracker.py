@@ -1,6 +1,6 @@
 """Applies the results of finished attempts to an execution."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, assert_never
 
 from coterie.engine.executor.state import (
@@ -18,6 +18,16 @@ from coterie.engine.journal.port import JournalNote, StepRow
 from coterie.engine.model import STEP_ENDED, Json
 
 REASON_CHARS_MAX: Final = 2000
+
+
+def describe_failed_items(ids: Sequence[str], count: int, first_reason: str) -> str:
+    summary = f"{len(ids)} of {count} items did not complete: {', '.join(ids[:5])}"
+    return f"{summary} ({first_reason})" if first_reason else summary
+
+
+def describe_oversized_results(bytes_max: int) -> str:
+    problem = f"the combined results exceed {bytes_max} bytes of JSON (result_bytes_max)"
+    return f"{problem}: write them to files and return the file names"
 
 
 class AttemptTracker:
@@ -99,9 +109,7 @@ class AttemptTracker:
         self.child_result_bytes[position] = self.child_result_bytes.get(position, 0) + size
         if self._live.results.fits(self.child_result_bytes[position]) or self._machine.state(position) != "running":
             return
-        limit = self._core.settings.result_bytes_max
-        reason = f"the combined results exceed {limit} bytes of JSON (result_bytes_max): write them to files"
-        self.fail(position, f"{reason} and return the file names", now_ms)
+        self.fail(position, describe_oversized_results(self._core.settings.result_bytes_max), now_ms)
 
     def _handle_failure(self, running: RunningStep, result: AttemptFailed, now_ms: int) -> None:
         failure, position = result.failure, running.position
@@ -173,12 +181,7 @@ class AttemptTracker:
         failed = [child for child in range(first, first + count) if not self._machine.has_succeeded(child)]
         if failed:
             self.finished[position] = (running, None)
-            failed_ids = ", ".join(self._live.steps.id(child) for child in failed[:5])
-            reason = self._machine.row(failed[0]).reason
-            self.fail(
-                position,
-                f"{len(failed)} of {count} items did not complete: {failed_ids}" + (f" ({reason})" if reason else ""),
-                now_ms,
-            )
+            failed_ids = list(map(self._live.steps.id, failed))
+            self.fail(position, describe_failed_items(failed_ids, count, self._machine.row(failed[0]).reason), now_ms)
             return
         self._handle_return(running, AttemptReturned(self._live.results.gather(first, count)), now_ms)

@@ -69,12 +69,17 @@ class ExecutionHost:
             executor = self._executors[type_] = StepExecutorFactory.executor_class(type_)(self)
         return executor
 
+    def set_executor(self, type_: str, executor: StepExecutor[Any]) -> None:
+        """Use another executor than the registered one for a step type."""
+        self._executors[type_] = executor
+
     def is_wait_only(self, step_type: str) -> bool:
         """Return whether steps of this type only wait, and so need no slot."""
         return self.get_executor(step_type).waits
 
     async def run_attempt(self, live: ExecutionState, running: RunningStep) -> AttemptResult:
         """Run one attempt. If it raises, classify the error and schedule a retry if the step's policy allows one."""
+        await live.pacer.wait(running.spec)
         limit = TimeLimits(live, running)
         heartbeat = limit.heartbeat if limit.has_timeout else running.heartbeat
         context = self._build_context(live, running.position, running.spec, running.attempt, running.retries, heartbeat)
@@ -262,6 +267,8 @@ class ExecutionHost:
 
     def _build_failed_result(self, live: ExecutionState, running: RunningStep, error: Exception) -> AttemptResult:
         failure = self.core.classify(error)
+        if failure.retry_after_s:
+            live.pacer.pause(running.spec, failure.retry_after_s)
         if failure.type_name != ExitFailed.__name__:  # the program's output is already in the log
             for line in failure.detail.splitlines():
                 self.core.output.line(live.record, running.spec.id, running.attempt, line)

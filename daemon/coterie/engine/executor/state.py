@@ -12,6 +12,7 @@ from anyio import TaskHandle
 
 from coterie.engine.admission.admission import StepAdmission, StepRequest
 from coterie.engine.executor.clock import MS, ExecutionClock, monotonic_ms
+from coterie.engine.executor.pacing import Pacer
 from coterie.engine.executor.results import ResultStore, StorageMode
 from coterie.engine.failures import Classifier, Failure
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, Journal, JournalNote, NoteKind, StepRow
@@ -162,6 +163,7 @@ class ExecutionState:
         self.results = results
         self.steps = ExecutionSteps(spec, graph)
         self.reader = ExecutionReader(self)
+        self.pacer = Pacer()
         self.running: dict[int, RunningStep] = {}
         self.started_ms: int | None = record.started_ms
         self.first_attempt_ms: dict[int, int] = {}

@@ -15,7 +15,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, StrictBool, 
 from coterie.engine.model import PRIORITY_NORMAL, Json, Merge
 from coterie.engine.planning.spec_steps import PRIORITY_MAX
 from coterie.engine.steps.factory import BUILT_IN, StepExecutorFactory
-from coterie.formats.quantities import Duration, PositiveDuration, Size
+from coterie.formats.quantities import Duration, PositiveDuration, Rate, Size
 
 Number = Annotated[StrictInt | StrictFloat, Field(allow_inf_nan=False)]
 Priority = Annotated[Number, Field(ge=0, le=PRIORITY_MAX)]
@@ -86,6 +86,9 @@ class ChildFile(WorkFile):
     resources: ResourcesFile | None = Field(default=None, description="Resources held while the step runs.")
     key: str = Field(default="", description="Steps with the same key run one at a time.")
     continue_on_error: StrictBool = Field(default=False, description="Treat a failure of this step as completed.")
+    rate: Rate | None = Field(default=None, description="Maximum rate of starts, including retries: 10/s, 30/m.")
+    batch_size: StrictInt = Field(default=0, ge=0, description="Items per job of a distributed map. 0 is automatic.")
+    runs_on: str | list[str] = Field(default_factory=list[str], description="Machine labels, in a distributed run.")
 
 
 class StepFile(ChildFile):

@@ -14,6 +14,7 @@ import uuid
 from typing import Any
 
 from coterie.engine.error_classes import ConfigurationFailure
+from coterie.engine.functions.file import File, file_to_json
 
 Json = Any
 
@@ -42,6 +43,8 @@ def _convert_non_json(value: Any) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     match value:
+        case File():
+            return file_to_json(value)
         case set() | frozenset():
             return list(value)
         case datetime.date() | datetime.time():

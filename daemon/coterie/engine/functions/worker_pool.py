@@ -170,7 +170,7 @@ class FunctionWorkerPool:
         return await self._start(spawner, call)
 
     async def _start(self, spawner: Spawner, call: WorkerCall) -> WorkerProcess:
-        python = call.python or sys.executable
+        python = str(call.python or self._settings.python or sys.executable)
         working_dir = call.context.source_dir or Path.cwd()
         worker = WorkerProcess(self._settings.grace_s)
         try:

@@ -219,6 +219,8 @@ class ExecutionSteps:
         self._first_positions: list[int] = []
         self._maps: list[tuple[int, list[Json]]] = []
         self._templates: dict[int, StepSpec] = {}
+        self.indexes: dict[int, Sequence[int]] = {}
+        """For each map step that runs only some items of a list, their indexes in that list."""
 
     def expand(self, parent: int, first: int, items: list[Json]) -> None:
         """Record that the map step at `parent` has one child per item, starting at position `first`."""
@@ -230,7 +232,10 @@ class ExecutionSteps:
         if position < len(self._plan):
             return self._plan[position].id
         parent, index = self.parent(position)
-        return f"{self.id(parent)}[{index}]"
+        return f"{self.id(parent)}[{self._to_list_index(parent, index)}]"
+
+    def _to_list_index(self, parent: int, index: int) -> int:
+        return self.indexes[parent][index] if parent in self.indexes else index
 
     def spec(self, position: int) -> StepSpec:
         """Return the step's spec. Raise IndexError for an invalid position."""
@@ -249,16 +254,20 @@ class ExecutionSteps:
         outer, _, index = step[:-1].rpartition("[")
         parent = self.position(outer)
         for first, (mapped, items) in zip(self._first_positions, self._maps, strict=True):
-            if mapped == parent and index.isdigit() and int(index) < len(items):
-                return first + int(index)
+            if mapped == parent and index.isdigit():
+                indexes = self.indexes.get(parent, range(len(items)))
+                offset = bisect_right(indexes, int(index)) - 1
+                if offset >= 0 and indexes[offset] == int(index):
+                    return first + offset
         raise KeyError(step)
 
     def item(self, position: int) -> tuple[Json, int | None]:
         """Return a map child's item and index, or (None, None) for a plan step."""
         if position < len(self._plan):
             return _NO_ITEM
-        _, index = self.parent(position)
-        return self._maps[bisect_right(self._first_positions, position) - 1][1][index], index
+        parent, index = self.parent(position)
+        _, items = self._maps[bisect_right(self._first_positions, position) - 1]
+        return items[index], self._to_list_index(parent, index)
 
     def root(self, position: int) -> int:
         """Return the position of the plan step that a child descends from."""

@@ -119,6 +119,7 @@ def _dump_retry(retry: RetryConfig) -> Json:
 
 _WRITERS: Final[Mapping[str, Callable[[Any], Json]]] = {
     "needs": list,
+    "runs_on": list,
     "config": dict,
     "arms": dict,
     "retry": _dump_retry,

@@ -93,6 +93,8 @@ class MapExecutor(StepExecutor[MapConfig]):
             child = parse_nested_step(config.step)
         except InvalidWorkflow as error:
             return [f"nested step: {line.removeprefix(_CHILD_PREFIX)}" for line in error.message.splitlines()]
+        if step.rate or step.batch_size:
+            return ["'rate' and 'batch_size' apply to the items; set them on the nested step instead"]
         if child.needs:
             return ["nested step: 'needs' is not allowed; set it on the map step instead"]
         return [f"nested step: {problem.message}" for problem in StepExecutorFactory.problems(child)]

@@ -26,6 +26,7 @@ from coterie.cli.render.insights import (
     format_tests,
     list_timing_rows,
 )
+from coterie.cli.render.maps import format_failed_items
 from coterie.cli.render.run_context import format_breakage
 from coterie.cli.runs.paused_jobs import list_pauses
 from coterie.cli.runs.repository_reports import select_repository
@@ -55,6 +56,7 @@ def format_run_report(client: Client, run: RunDocument) -> str:
         format_run_line(run),
         *_quote_section("tests", format_tests(run, steps, fetch_test_histories(client, run, steps))),
         *_format_jobs(run, map_peer_names(client.members())),
+        *_quote_section("failed items", format_failed_items(run)),
         *_quote_section("an approval's changes", format_pending_deployments(fetch_pending_deployments(client, run))),
     ]
     if run["status"] in ("failure", "cancelled"):
@@ -131,12 +133,13 @@ def suggest_next_call(run: RunDocument) -> str:
 def _format_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """Describe the jobs, unsuccessful ones first."""
     jobs = sorted(list_shown_jobs(run), key=lambda job: _STATUS_ORDER.index(job["status"]))
+    maps = {entry["id"] for entry in run.get("maps", ())}
     for job in jobs[:JOBS_SHOWN]:
         elapsed = f" after {format_run_time(job)}" if job["ended_at"] and job["started_at"] else ""
         where = f" on {quote_name(names.get(job['peer'], job['peer']))}" if job["peer"] else ""
         yield f"- job {quote_name(job['id'])}: {job['status']}{elapsed}{where}"
         yield from (f"  paused at the failed step {quote_name(pause['step'])}" for pause in job.get("pauses", ()))
-        if job["reason"] and job["status"] != "success" and not job.get("pauses"):
+        if job["reason"] and (job["status"] != "success" or job["id"] in maps) and not job.get("pauses"):
             yield from quote_text(job["reason"])[:3]
     if len(jobs) > JOBS_SHOWN:
         yield f"- and {format_count(len(jobs) - JOBS_SHOWN, 'more job')}; worst status: {jobs[JOBS_SHOWN]['status']}"

@@ -11,6 +11,7 @@ from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import BATCH_SUFFIX
 from coterie_protocols.presence.announcer import NO_WORKERS, WorkerTags
 from coterie_protocols.priority_queue import compute_aged_priority
 from coterie_protocols.resources import NO_RESOURCES, Resources
@@ -107,6 +108,7 @@ class Claimer:
             tags=None if is_finished else get_worker_tags(run.submission.op),
             preferred=dict(run.submission.op.preferred).get(key[1]) if attempt == 1 else None,
             repository=get_repository(run),
+            is_batch=not is_finished and run.specs[key[1]].job.endswith(BATCH_SUFFIX),
         )
         if open_task.tags is not None:
             open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit

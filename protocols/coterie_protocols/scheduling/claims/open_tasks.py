@@ -63,6 +63,8 @@ class OpenTask:
     preferred: PeerId | None = None
     """The member that ranks first, whatever its distance."""
     repository: str = ""
+    is_batch: bool = False
+    """Whether it is a batch of a distributed map."""
     may_spread: bool = False
     """Whether this is the first attempt of a job that runs steps."""
     is_conditional: bool = False
@@ -84,6 +86,10 @@ class OpenTask:
 
     def __post_init__(self) -> None:
         self.requests_resources = self.tags is None and bool(parse_request(self.labels))
+
+    @property
+    def queue_key(self) -> tuple[PeerId, str, bool]:
+        return self.member, self.repository, self.is_batch
 
 
 _Queue = WorkflowPriorityQueue[TaskKey]
@@ -115,8 +121,9 @@ class OpenTasks:
         self._overflow: dict[PeerId, dict[TaskKey, OpenTask]] = {}
         self._admitted: Counter[PeerId] = Counter()
         self._waiting: dict[TaskKey, OpenTask] = {}
-        self._ready: dict[tuple[PeerId, str], _ReadyQueues] = {}
+        self._ready: dict[tuple[PeerId, str, bool], _ReadyQueues] = {}
         self._passed_over_since: dict[PeerId, float] = {}
+        self._batches_yield_until = float("inf")
 
     def __iter__(self) -> Iterator[OpenTask]:
         return iter(self._open_tasks.values())
@@ -184,11 +191,13 @@ class OpenTasks:
         if open_task is None or self._overflow.get(open_task.member, {}).pop(key, None) is not None:
             return
         self._admitted[open_task.member] -= open_task.counts_toward_limit
+        if open_task.is_batch:
+            self._batches_yield_until = float("inf")
         if self._waiting.pop(key, None) is None:
-            ready = self._ready[open_task.member, open_task.repository]
+            ready = self._ready[open_task.queue_key]
             (ready.nearest if key in ready.nearest else ready.fallback).remove(key)
             if not ready.nearest and not ready.fallback:
-                del self._ready[open_task.member, open_task.repository]
+                del self._ready[open_task.queue_key]
 
     def pop_due(
         self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NO_RUNNING_TASKS
@@ -214,7 +223,7 @@ class OpenTasks:
     ) -> tuple[ClaimPrecedence, OpenTask] | None:
         """Return the precedence and the task to claim now, if one is due. The least precedence goes first."""
         for item in [item for item in self._waiting.values() if _get_due_time(item, delays) <= now]:
-            ready = self._ready.setdefault((item.member, item.repository), _ReadyQueues())
+            ready = self._ready.setdefault(item.queue_key, _ReadyQueues())
             queue = ready.nearest if item.is_nearest else ready.fallback
             if len(queue) < QUEUE_MAX:
                 queue.push(item.key, item.priority, self._get_position(item), item.opens_at)
@@ -226,14 +235,24 @@ class OpenTasks:
             queue.age(now)
             first = queue.peek()
             task = self._open_tasks[first.task]
-            is_fallback = queue is self._ready[member, task.repository].fallback
+            is_fallback = queue is self._ready[task.queue_key].fallback
             turn = min(self._passed_over_since[member] + PASSED_OVER_S_MAX, now)
             precedence = (running.get(member, 0), turn, first.aged, is_fallback, first.lamport)
             candidates.append((precedence, task))
+        yielding = self._find_yielding_batches([task for _, task in candidates], now)
+        candidates = [(precedence, task) for precedence, task in candidates if task.key not in yielding]
         candidates.sort(key=lambda item: item[0])
         return (
             (candidates[0][0], self._choose_repository([task for _, task in candidates], now)) if candidates else None
         )
+
+    def _find_yielding_batches(self, tasks: Sequence[OpenTask], now: float) -> set[TaskKey]:
+        """Return the batches that let other jobs of their priority go first. A map would otherwise block them all."""
+        priority = min((task.priority for task in tasks if not task.is_batch), default=float("inf"))
+        batches = {task.key for task in tasks if task.is_batch and task.priority >= priority}
+        if batches:
+            self._batches_yield_until = min(self._batches_yield_until, now + PASSED_OVER_S_MAX)
+        return batches if now < self._batches_yield_until else set()
 
     def _choose_repository(self, tasks: Sequence[OpenTask], now: float) -> OpenTask:
         """Return the task of the repository whose turn it is, among those of the first task's member.
@@ -265,7 +284,7 @@ class OpenTasks:
 
     def _get_runnable_queues(self, running: Mapping[PeerId, int]) -> Iterator[tuple[PeerId, _Queue]]:
         """Yield the nonempty ready queues of the members that may run another task here."""
-        for (member, _), ready in self._ready.items():
+        for (member, _, _), ready in self._ready.items():
             if self._limits.may_run(member, running.get(member, 0)):
                 yield from ((member, queue) for queue in (ready.nearest, ready.fallback) if queue)
 

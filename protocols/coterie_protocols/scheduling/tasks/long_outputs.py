@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, Final
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX
 from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.encoding import Cid
+from coterie_protocols.names import INLINE_OUTPUTS_BYTES_MAX
 from coterie_protocols.scheduling.tasks.step_records import JobSteps
 
 if TYPE_CHECKING:
     from coterie_protocols.scheduling.tasks.task import DoneRecord
 
-INLINE_BYTES_MAX: Final = 40 * 1024
-"""The maximum total size of the outputs in a `done`. The whole op is limited to 48 KiB."""
 _PLACEHOLDER_BYTES: Final = 100
 _PLACEHOLDER: Final = re.compile(r"\(\d+ characters, which only newer releases of Coterie hand on\)")
 
@@ -25,7 +24,7 @@ _PLACEHOLDER: Final = re.compile(r"\(\d+ characters, which only newer releases o
 def split_outputs(outputs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return the outputs for the `done` op, with placeholders, and the long outputs that the placeholders replace."""
     long: dict[str, str] = {}
-    remaining_bytes = INLINE_BYTES_MAX - _PLACEHOLDER_BYTES * len(outputs)
+    remaining_bytes = INLINE_OUTPUTS_BYTES_MAX - _PLACEHOLDER_BYTES * len(outputs)
     for name, value in sorted(outputs.items(), key=lambda item: len(item[1])):
         size = len(value.encode("utf-8", "surrogatepass"))
         if len(value) > OUTPUT_CHARS_MAX or size > remaining_bytes:

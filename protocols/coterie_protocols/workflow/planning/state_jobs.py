@@ -17,7 +17,7 @@ def has_state(job: PlannedJob) -> bool:
 
 
 def reserve_for_state(task: TaskSpec) -> TaskSpec:
-    return replace(task, labels=(*task.labels, STATE_LABEL))
+    return replace(task, labels=tuple(dict.fromkeys((*task.labels, STATE_LABEL))))
 
 
 def reserve_placeholder(task: TaskSpec) -> TaskSpec:

@@ -17,6 +17,7 @@ EXEMPT = """
     executions.js forms.js health.js log/autoscroll.js log/expansion.js log/line.js log/log.js log/search.js
     log/sections.js log/source.js log/step.js log/text.js machines.js now.js router.js run.js run/annotations.js
     run/failures.js run/graph.js run/job.js run/jobnames.js run/jobtable.js run/layout.js run/markdown.js
+    run/maps.js
     run/reusable.js run/steps.js run/summaries.js run/tests.js run/timeline.js run/timescale.js run/waiting.js
     runs.js schedules.js timings.js
 """

@@ -24,7 +24,8 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "actions/upload-artifact/merge": "download_artifact:MERGE_ARTIFACTS",
     "astral-sh/setup-uv": "setup_uv:SETUP_UV",
     "coterie/runner": "self_hosted_runner:SELF_HOSTED_RUNNER",
-    "coterie/state": "state:STATE",
+    "coterie/state": "declared:STATE",
+    "coterie/engine": "declared:ENGINE",
 }
 """`module:name` by lower-case `owner/repository[/path]`. All versions of an action share one implementation."""
 _OWN_ENGINE_ACTIONS: Final[Mapping[str, str]] = {

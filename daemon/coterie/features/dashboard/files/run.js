@@ -15,6 +15,7 @@ import { findJob, getFullName } from "./run/jobnames.js";
 import { JobTable } from "./run/jobtable.js";
 import { JobPage } from "./run/job.js";
 import { countByStatus } from "./run/layout.js";
+import { Maps, findMergedJobs, mergeMapJobs } from "./run/maps.js";
 import { useSteps } from "./run/steps.js";
 import { Summaries } from "./run/summaries.js";
 import { Tests } from "./run/tests.js";
@@ -34,7 +35,7 @@ export function RunPage({ run: id, job: jobId }) {
   const { data: status } = useLiveQuery(IS_REMOTE ? null : "/v1/status", (change) => change.coterie);
   const getPeerName = usePeerNames(data);
   const { steps, tests, isLoaded } = useSteps(path, data, jobId);
-  const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(data.jobs, steps) }, [data, steps]);
+  const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(mergeMapJobs(data), steps) }, [data, steps]);
   const job = run?.jobs.find((candidate) => candidate.id === jobId) ?? (data && findJob(data.jobs, jobId)); // only `data` has callers
   useTitle(run, row, job ? getFullName(job) : jobId);
   if (!run) return error ? html`<h1>Run ${shortenRunId(id)}</h1><${ErrorMessage} error=${error} />` : null;
@@ -49,11 +50,12 @@ export function RunPage({ run: id, job: jobId }) {
 
 function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
   const failed = run.jobs.filter((job) => job.has_failed);
-  const reportedIds = new Set(failed.slice(0, VISIBLE_FAILURES_MAX).map((job) => job.id));
+  const reportedIds = new Set([...failed.slice(0, VISIBLE_FAILURES_MAX).map((job) => job.id), ...findMergedJobs(run)]);
   const isAsking = run.jobs.some((job) => job.approvers.includes(localPeer)); // the approval then shows the inputs
   return html`
     <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />
     <${Paused} jobs=${run.jobs} />
+    <${Maps} run=${run} />
     <${Tests} run=${run} tests=${tests} />
     <${Failures} run=${run} failed=${failed} steps=${steps} />
     ${row?.breakage ? html`<section aria-labelledby="breakage"><h2 id="breakage">What changed</h2><${Breakage} row=${row} /></section>` : null}
@@ -114,7 +116,7 @@ function Actions({ run, row }) {
       <${Button} kind="danger" confirmText="Cancel this run? Running jobs will be stopped." onPress=${() => cancel(run.run)}>Cancel<//>
     </div>`;
   }
-  const canRerunFailed = run.status !== "success" && run.placement === "job" && run.jobs.some((job) => job.status === "success");
+  const canRerunFailed = run.status !== "success" && run.placement === "job" && (run.maps?.length > 0 || run.jobs.some((job) => job.status === "success"));
   return html`<div class="buttons">
     ${canRerunFailed ? html`<${RerunButton} kind="main" run=${run.run} scope=${{ failed: true }}>Rerun failed<//>` : null}
     <${RerunButton} run=${run.run}>${canRerunFailed ? "Rerun all" : "Rerun"}<//>

@@ -1,4 +1,4 @@
-"""Declares `coterie/state`, so that no runner looks for it on a forge. `coterie.features.state` implements it."""
+"""Declares the actions that features implement, so that no runner looks for them on a forge."""
 
 from typing import Final
 
@@ -6,7 +6,8 @@ from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, Bui
 
 
 async def _refuse(call: ActionCall) -> None:
-    raise ActionFailed("this installation of Coterie was built without the feature `state`")
+    raise ActionFailed("this runner lacks the feature that implements the action; submit the workflow to a daemon")
 
 
 STATE: Final = BuiltInAction(main=_refuse, inputs=("path", "every"), enters_container=True)
+ENGINE: Final = BuiltInAction(main=_refuse)

@@ -1,0 +1,95 @@
+"""Reads the results of a distributed run. They come from other machines, so nothing here unpickles them."""
+
+import atexit
+import json
+import shutil
+import tempfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Literal
+
+from coterie.client.calls.client import Client
+from coterie.engine.distributed.stored_results import RESULT_MEMBER, RETURNED_ARTIFACT, StoredMap
+from coterie.engine.functions.archives import Archives
+from coterie.engine.functions.file import REFERENCE_KEY, Reference, receive_file
+from coterie.engine.functions.values import to_json_or_document
+from coterie_protocols.errors import UserError
+
+
+@dataclass(frozen=True, slots=True)
+class ItemResult:
+    """One item of a distributed map, as `Run.items` returns it.
+
+    `index` and `input` identify it. `result` is None unless its `state` is "completed". `error` is its last error.
+    """
+
+    index: int
+    input: Any
+    state: Literal["completed", "failed", "unfinished"]
+    result: Any
+    error: str
+
+
+class ResultReader:
+    """Returns results as JSON, except for each `File`. The methods raise UserError if a result is unavailable."""
+
+    def __init__(self, calls: Client, run: str) -> None:
+        self._calls = calls
+        self._run = run
+        self._downloads: dict[str, Path] = {}
+
+    def read_result(self, outputs: Mapping[str, str]) -> Any:
+        """Return the result of a completed step, given the outputs of its job."""
+        artifact = outputs.get("artifact")
+        data = self._archives.read(artifact, RESULT_MEMBER) if artifact else outputs.get("result") or "null"
+        return self._convert(json.loads(data))
+
+    def read_returned(self) -> Mapping[str, Any]:
+        """Return the results that the workflow returns, by step, if one job has run all steps."""
+        if RETURNED_ARTIFACT not in self._list_artifacts():
+            raise UserError("the run has not stored the workflow's value", "run it on a machine with release 0.6")
+        return dict(self.read_result({"artifact": RETURNED_ARTIFACT}))
+
+    def read_items(self, step: str) -> Iterator[ItemResult]:
+        stored = StoredMap(self._archives, step)
+        artifacts = self._list_artifacts()
+        if stored.items_artifact not in artifacts:
+            raise UserError(f"the run has no items for {step!r}", "name a map that has started, with placement 'job'")
+        batches = range(len(stored.read_division().sizes))
+        inputs = (item for batch in batches for item in stored.read_items(batch))
+        for item, row in zip(inputs, stored.read_rows(artifacts), strict=True):
+            state = "failed" if row.state == "tolerated" else row.state
+            yield ItemResult(row.index, self._convert(item), state, self._convert(row.result), row.error)
+
+    def _convert(self, document: Any) -> Any:
+        return json.loads(json.dumps(to_json_or_document(document)), object_hook=self._receive_file)
+
+    def _receive_file(self, document: dict[str, Any]) -> object:
+        match document.get(REFERENCE_KEY):
+            case [str(artifact), str(member)]:
+                return receive_file(Reference(artifact, member), self._archives.extract)
+            case _:
+                return document
+
+    def _list_artifacts(self) -> set[str]:
+        return {artifact["name"] for artifact in self._calls.artifacts(self._run)["artifacts"]}
+
+    @cached_property
+    def _directory(self) -> Path:
+        directory = tempfile.mkdtemp(prefix="coterie-results-")
+        atexit.register(shutil.rmtree, directory, ignore_errors=True)  # the caller can keep a path, but not its File
+        return Path(directory)
+
+    @cached_property
+    def _archives(self) -> Archives:
+        return Archives(self._download, self._directory / "files")
+
+    def _download(self, artifact: str) -> Path:
+        if artifact not in self._downloads:
+            path = self._directory / f"{len(self._downloads)}.zip"
+            with path.open("wb") as file:
+                file.writelines(self._calls.artifact(self._run, artifact))
+            self._downloads[artifact] = path
+        return self._downloads[artifact]

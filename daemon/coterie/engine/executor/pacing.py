@@ -1,0 +1,61 @@
+"""Delays the attempts of steps that have a `rate`, and those that a server has asked to wait."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+
+import anyio
+
+from coterie.engine.model import StepSpec
+
+
+@dataclass(slots=True)
+class _Lane:
+    """The attempts that share a rate. They start in the order of their arrival."""
+
+    next_start_s: float
+    lock: anyio.Lock = field(default_factory=anyio.Lock)
+
+
+@dataclass(slots=True)
+class Pacer:
+    """The pace of one execution. All steps that call one function share its rate, as do the items of a map.
+
+    A batch of a distributed map is one of several `sharers` of each rate, and lets `first_turn` starts pass before
+    its own first one. `Retry-After` pauses a whole batch, but otherwise only the steps that share a rate.
+    """
+
+    sharers: int = 1
+    first_turn: int = 0
+    is_batch: bool = False
+    _lanes: dict[str, _Lane] = field(default_factory=dict[str, _Lane])
+    _paused_until_s: float = -inf
+
+    async def wait(self, step: StepSpec) -> None:
+        """Return when an attempt of the step may start."""
+        if step.rate:
+            lane = self._find_lane(step)
+            async with lane.lock:
+                await _sleep_until(lambda: max(lane.next_start_s, self._paused_until_s))
+                lane.next_start_s = anyio.current_time() + self.sharers / step.rate
+        elif self._paused_until_s > -inf:
+            await _sleep_until(lambda: self._paused_until_s)
+
+    def pause(self, step: StepSpec, seconds: float) -> None:
+        until_s = anyio.current_time() + seconds
+        if self.is_batch:
+            self._paused_until_s = max(self._paused_until_s, until_s)
+        elif step.rate:
+            lane = self._find_lane(step)
+            lane.next_start_s = max(lane.next_start_s, until_s)
+
+    def _find_lane(self, step: StepSpec) -> _Lane:
+        key = str(step.config.get("function") or (step.id.partition("[")[0], step.type))
+        if key not in self._lanes:
+            self._lanes[key] = _Lane(anyio.current_time() + self.first_turn / step.rate)
+        return self._lanes[key]
+
+
+async def _sleep_until(get_time_s: Callable[[], float]) -> None:
+    while anyio.current_time() < get_time_s():  # noqa: ASYNC110 - a pause can move the time meanwhile
+        await anyio.sleep_until(get_time_s())

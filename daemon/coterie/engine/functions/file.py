@@ -1,0 +1,116 @@
+"""`File`, a result whose content travels with it.
+
+In a job, pickling a File copies its content to the job's outbox, which becomes an artifact. The pickle then has only a
+reference, and whoever uses the path fetches the content. Worker processes import this module, so it may depend only
+on the standard library.
+"""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from coterie.engine.context import CONTEXT
+
+OUTBOX_VARIABLE: Final = "COTERIE_ENGINE_OUTBOX"
+"""Names the directory for the job's files. It has the name of their artifact."""
+REFERENCE_KEY: Final = "$coterie:file"
+
+
+class Reference(NamedTuple):
+    artifact: str
+    member: str
+
+
+class File(os.PathLike[str]):
+    """A file or a directory that a task returns, by itself or inside its result: `return File("report.pdf")`.
+
+    Later tasks and the caller use it as a path, on any machine: pass it to `open`, or call the methods of
+    `pathlib.Path` on it. In a distributed run, they get a copy of what the path had when the task returned, with links
+    replaced by their targets. The caller's copy is deleted when its program exits.
+    """
+
+    _reference: Reference | None = None
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        is_in_step = CONTEXT.get(None) is not None  # other relative paths refer to the source tree of each machine
+        self._path: Path | None = Path(os.path.abspath(path) if is_in_step else path)
+        self._extract: Callable[[str, str], Path] = _extract_in_job
+
+    @property
+    def path(self) -> Path:
+        """The local path. The first use fetches the content, and raises UserError if no machine has it."""
+        if self._path is None:
+            assert self._reference is not None, "only a received file lacks a path"
+            self._path = self._extract(*self._reference)
+        return self._path
+
+    def __fspath__(self) -> str:
+        return str(self.path)
+
+    def __str__(self) -> str:
+        return str(self.path)
+
+    def __repr__(self) -> str:
+        return f"File({self._reference.member if self._reference else str(self._path)!r})"
+
+    def __truediv__(self, name: str | os.PathLike[str]) -> Path:
+        return self.path / name
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(Path, name):
+            raise AttributeError(f"a File has no attribute {name!r}", name=name, obj=self)
+        return getattr(self.path, name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if OUTBOX_VARIABLE not in os.environ:
+            return File, (str(self.path),)
+        if self._path is not None:  # the task may have changed a file that it received
+            self._reference = _copy_to_outbox(self._path)
+        return receive_file, (self._reference,)
+
+
+def receive_file(reference: Reference, extract: Callable[[str, str], Path] | None = None) -> File:
+    """Return a File that is fetched on first use. Stored pickles name this function, so it must not be moved."""
+    file = File("")
+    file._path = None
+    file._reference = reference
+    file._extract = extract or _extract_in_job
+    return file
+
+
+def file_to_json(file: File) -> object:
+    """Return the reference of a file that has been pickled in a job, and otherwise its path."""
+    return {REFERENCE_KEY: list(file._reference)} if file._reference else str(file)
+
+
+def _copy_to_outbox(path: Path) -> Reference:
+    import shutil
+
+    outbox = Path(os.environ[OUTBOX_VARIABLE])
+    if outbox.resolve().is_relative_to(path.resolve()):
+        raise ValueError(f"{path} contains the job's own files; return a subdirectory")
+    member = f"{os.urandom(16).hex()}/{Path(os.path.abspath(path)).name}"
+
+    def copy(source: str, target: str) -> None:
+        target.encode()  # a zip file has only UTF-8 names, and no other item should fail for that
+        if os.path.exists(source) and not os.path.isfile(source):
+            raise ValueError(f"{source} is not a regular file")
+        shutil.copy(source, target)
+
+    target = outbox / member
+    target.parent.mkdir(parents=True)
+    if path.is_dir():
+        shutil.copytree(path, target, copy_function=copy)
+    else:
+        copy(str(path), str(target))
+    return Reference(outbox.name, member)
+
+
+def _extract_in_job(artifact: str, member: str) -> Path:
+    from coterie.engine.functions.archives import open_job_archives
+
+    outbox = Path(os.environ[OUTBOX_VARIABLE])
+    if artifact == outbox.name:
+        return outbox / member
+    return open_job_archives(Path(os.environ["RUNNER_TEMP"])).extract(artifact, member)

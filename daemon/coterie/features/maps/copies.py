@@ -1,0 +1,42 @@
+"""Copies a job's results before the job ends.
+
+Ordinary artifacts are copied after the event of their job. If the machine were lost in between, the job would count as
+finished without its results, and neither failover nor `rerun --failed` would repeat it.
+"""
+
+from collections.abc import Container
+from hashlib import sha256
+
+import structlog
+
+from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, RepairClient, accepts_copies
+from coterie.cluster.repair.local_files import File
+from coterie.node.ports.network import Unreachable
+from coterie_protocols.clock.job_files import Artifact
+from coterie_protocols.encoding import Cid
+from coterie_protocols.names import PeerId
+
+log = structlog.get_logger(__name__)
+
+
+async def copy_result(repair: RepairClient, artifact: Artifact, submitters: Container[PeerId]) -> bool:
+    """Return whether another machine has acknowledged a copy."""
+    replica = repair.replica
+
+    def rank(peer: PeerId) -> tuple[bool, bool, bytes]:
+        return (
+            not replica.members.may(peer, "server"),
+            peer in submitters,
+            sha256(f"{peer}{artifact.blob}".encode()).digest(),
+        )
+
+    file = File(artifact.blob, artifact.size_bytes, artifact.created_ms, is_required=True)
+    wanted = 2 if file.size <= COPIED_TWICE_BYTES_MAX else 1
+    copies: list[Cid] = []
+    for member in sorted(repair.list_members(), key=rank):
+        if len(copies) < wanted and accepts_copies(replica, member):
+            try:
+                await repair.offer(member, [file], True, copies.append)
+            except Unreachable as error:
+                log.debug("cannot copy a result", peer=member, reason=str(error))
+    return bool(copies)

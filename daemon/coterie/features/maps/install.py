@@ -1,0 +1,18 @@
+"""Gives this machine's jobs the action, and adds maps to the views of runs."""
+
+from functools import partial
+
+from coterie.cluster.repair.exchange import RepairClient
+from coterie.features.host import FeatureHost
+from coterie.features.maps.action import run_engine_step
+from coterie.features.maps.progress import PROGRESS_SERVICE, ProgressBoard
+from coterie.features.maps.summary import summarize_maps
+from coterie_protocols.names import ENGINE_ACTION
+
+
+def install(host: FeatureHost) -> None:
+    board = ProgressBoard(host.node, host.streams)
+    host.streams.register(PROGRESS_SERVICE, board.handle_stream)
+    host.extensions.tasks.append(board.share_periodically)
+    host.extensions.actions[ENGINE_ACTION] = partial(run_engine_step, board, RepairClient(host.node, host.streams))
+    host.extensions.map_summaries.append(lambda run: summarize_maps(run, board.get, host.node.now().wall_ms))

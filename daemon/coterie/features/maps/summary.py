@@ -1,0 +1,111 @@
+"""Describes each distributed map of a run as one row."""
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Final
+
+from pydantic import TypeAdapter, ValidationError
+
+from coterie.cluster.views import JobView, MapView, RunView
+from coterie.features.maps.progress import BoundedProgress
+from coterie.formats.humanize import format_duration
+from coterie.formats.map_progress import BatchProgress
+from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
+
+FAILURES_SHOWN_MAX: Final = 20
+_ENDED: Final = ("success", "failure", "cancelled", "skipped")
+_PROGRESS: Final = TypeAdapter[BatchProgress](BoundedProgress)
+
+
+def summarize_maps(
+    run: RunView, get_live: Callable[[str, str], BatchProgress | None], now_ms: int
+) -> Iterator[MapView]:
+    by_key = defaultdict[str, list[JobView]](list)
+    for job in run.jobs:
+        by_key[job.job].append(job)
+    for job in run.jobs:
+        dividers = by_key.get(job.id + ITEMS_SUFFIX)
+        batches = by_key.get(job.id + BATCH_SUFFIX)
+        if dividers and batches:
+            progress = {
+                part.id: _read_output(part) or get_live(run.run, part.id) or BatchProgress() for part in batches
+            }
+            yield _summarize(job, dividers[0], batches, progress, now_ms / 1000)
+
+
+def _read_output(batch: JobView) -> BatchProgress | None:
+    text = batch.outputs.get("progress")
+    try:
+        return _PROGRESS.validate_json(text) if text else None
+    except ValidationError:  # any workflow can have jobs with these names
+        return None
+
+
+def _summarize(
+    job: JobView, divider: JobView, batches: Sequence[JobView], progress: Mapping[str, BatchProgress], now_s: float
+) -> MapView:
+    total_text = divider.outputs.get("total", "")
+    total = int(total_text) if re.fullmatch(r"[0-9]{1,9}", total_text) else None
+    done = sum(report.done for report in progress.values())
+    failed = sum(report.failed for report in progress.values())
+    failures = sorted((item for report in progress.values() for item in report.failures), key=lambda item: item.index)
+    rate = _measure_rate([batch for batch in batches if batch.kept_from is None], progress, now_s)
+    status = job.status
+    if status not in _ENDED:
+        status = "running" if divider.status in _ENDED else divider.status
+    remaining_s = max(0, total - done - failed) / rate if total and rate and status == "running" else None
+    parts = (divider, *batches)
+    starts = [part.started_at for part in parts if part.started_at and part.kept_from == job.kept_from]
+    return MapView(
+        id=job.id,
+        status=status,
+        started_at=min(starts, default=job.started_at),
+        needs=divider.needs,
+        total=total,
+        done=done,
+        failed=failed,
+        rate=rate,
+        remaining_s=remaining_s,
+        summary=divider.reason if total is None else _format_summary(total, done, failed, rate, remaining_s),
+        failures=tuple(failures[:FAILURES_SHOWN_MAX]),
+        parts=tuple(part.id for part in parts),
+        troubled_parts=tuple(part.id for part in parts if _has_own_problem(part)),
+    )
+
+
+def _has_own_problem(part: JobView) -> bool:
+    progress = _read_output(part)
+    is_explained = part.status == "failure" and (part.outputs.get("error") or (progress and progress.failed))
+    return bool(part.refused_by or part.pauses) or (part.has_failed and not is_explained)
+
+
+def _measure_rate(batches: Sequence[JobView], progress: Mapping[str, BatchProgress], now_s: float) -> float | None:
+    """Return the items that this run has finished per second, since its first batch started."""
+    count = 0
+    for batch in batches:
+        report = progress[batch.id]
+        count += report.done + report.failed
+        if len(batch.attempts) == 1:  # it has restored the work of an earlier run
+            count -= report.restored
+    starts = [_to_seconds(attempt.started_at) for batch in batches for attempt in batch.attempts]
+    ends = [_to_seconds(batch.ended_at) for batch in batches if batch.ended_at]
+    if any(batch.status not in _ENDED for batch in batches):
+        ends.append(now_s)
+    if count <= 0 or not starts or not ends or max(ends) <= min(starts):
+        return None
+    return count / (max(ends) - min(starts))
+
+
+def _to_seconds(time: str) -> float:
+    return datetime.fromisoformat(time).timestamp()
+
+
+def _format_summary(total: int, done: int, failed: int, rate: float | None, remaining_s: float | None) -> str:
+    parts = [f"{done:,} of {total:,} done", f"{failed:,} failed"]
+    if rate:
+        parts.append(f"{rate:,.1f}/s" if rate >= 0.1 else f"{3600 * rate:.1f}/h")
+    if remaining_s:
+        parts.append(f"{format_duration(remaining_s)} left")
+    return ", ".join(parts)

@@ -1,0 +1,206 @@
+"""Distributed maps on three real daemons."""
+
+import importlib
+import re
+import signal
+import sys
+import threading
+import time
+from collections import Counter
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+
+from coterie import Client, RunFailed
+from coterie.features.agents.reports import format_run_report
+from support.real_daemon import ThreeDaemonCluster
+
+pytestmark = pytest.mark.daemons
+
+WAIT_S_MAX = 240.0
+GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "maps.md"
+PAGES = 2000
+RATE = 150
+HANGING = 1003
+BROKEN = {101, 502, 903, HANGING, 1504, 1999}
+DATA = """
+import os, subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from coterie import File, task, workflow
+
+@dataclass
+class Page:
+    directory: File
+
+@task
+def list_words(count):
+    return ["${{ x }}" * 20_000] * count
+
+@task(batch_size=2)
+def write(word):
+    Path("out/empty").mkdir(parents=True, exist_ok=True)
+    Path("out/word").write_text(os.environ["COTERIE_ITEM_INDEX"] + word[:3])
+    return Page(File("out"))
+
+@task
+def join(pages):
+    assert all((page.directory / "empty").is_dir() for page in pages)
+    Path("all").write_text(" ".join((page.directory / "word").read_text() for page in pages))
+    return File("all")
+
+@workflow
+def files():
+    words = list_words(3)
+    return {"all": join(write.map(words)), "words": words, "none": write.map([])}
+
+@task(batch_size=2)
+def greet(_):
+    import greeting
+    return subprocess.check_output("greet", text=True), os.environ["RUNNER_NAME"], greeting.LOAD
+
+@workflow(requirements=["--no-index", "coterie==0.1", "greeting-1-py3-none-any.whl"])
+def packages(machine):
+    return greet.options(runs_on=[machine]).map(range(4))
+
+@workflow
+def scheduled():
+    return list_words.map([0])
+"""
+
+
+class Site(ThreadingHTTPServer):
+    request_queue_size = 64
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.requests = Counter()
+        self.times: list[float] = []
+        self.is_repaired = threading.Event()
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        site = self.server
+        page = int(self.path.rpartition("/")[2])
+        site.requests[page] += 1
+        site.times.append(time.monotonic())
+        status = 200
+        if page == HANGING:
+            site.is_repaired.wait()
+        elif page in BROKEN and not site.is_repaired.is_set():
+            status = 500
+        elif page % 100 == 0 and site.requests[page] == 1:
+            status = 429
+        with suppress(ConnectionError):  # the task has been stopped
+            self.send_response_only(status)
+            if status == 429:
+                self.send_header("Retry-After", "1")
+            self.end_headers()
+            self.wfile.write(b"<title>The title of page %d</title>" % page)
+
+
+@pytest.fixture
+def site():
+    with Site() as site:
+        threading.Thread(target=site.serve_forever).start()
+        yield site
+        site.is_repaired.set()
+        site.shutdown()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("maps"), slots=1)
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    def load(text: str):
+        (tmp_path / "tree").mkdir()
+        (tmp_path / "tree" / "mapped_flows.py").write_text(text)
+        monkeypatch.syspath_prepend(tmp_path / "tree")
+        return importlib.import_module("mapped_flows")
+
+    yield load
+    del sys.modules["mapped_flows"]
+
+
+@pytest.mark.parametrize("placement", ["job", "run"])
+def test_files_and_large_results_reach_later_tasks_and_any_caller(cluster, load, placement: str) -> None:
+    run = Client(cluster.founder.socket).submit(load(DATA).files.build(), placement=placement).wait(WAIT_S_MAX)
+    for value in (run.result(), Client(cluster.daemons[1].socket).run(run.id).result()):
+        assert value["all"].read_text() == "0${{ 1${{ 2${{"
+        assert value["words"] == ["${{ x }}" * 20_000] * 3
+        assert value["none"] == []
+    if placement == "job":
+        assert set(run.results) == set(run.peers) == {"list-words", "write", "join", "write-2"}
+
+
+def test_requirements_are_installed_once_for_the_chosen_machine(cluster, load, tmp_path) -> None:
+    flows = load(DATA)
+    with ZipFile(tmp_path / "tree" / "greeting-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("greeting.py", "import os\nLOAD = os.urandom(8).hex()\ndef main(): print('hello')")
+        metadata = "Metadata-Version: 2.1\nName: greeting\nVersion: 1\nRequires-Dist: coterie\n"
+        wheel.writestr("greeting-1.dist-info/METADATA", metadata)
+        wheel.writestr("greeting-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr("greeting-1.dist-info/entry_points.txt", "[console_scripts]\ngreet = greeting:main\n")
+        wheel.writestr("greeting-1.dist-info/RECORD", "")
+    built = flows.packages.build(cluster.daemons[2].client.status()["peer"])
+    run = Client(cluster.founder.socket).submit(built, placement="job").wait(WAIT_S_MAX)
+    greetings, machines, loads = map(set, zip(*run.result(), strict=True))
+    assert greetings == {"hello\n"}
+    assert machines == {"three"}
+    assert len(loads) == 2
+    assert sum(line.endswith("Successfully installed greeting-1") for line in run.logs("greet")) == 1
+
+
+def test_a_scheduled_workflow_is_distributed_on_request(cluster, load) -> None:
+    client = Client(cluster.founder.socket)
+    client.register("yearly", load(DATA).scheduled.build(), cron="0 0 29 2 *", placement="job")
+    started = cluster.founder.run_command("workflow", "trigger", "workflow_dispatch", "-w", "yearly")
+    assert started.code == 0, started.stderr
+    run = client.run(client.calls.runs(1)["runs"][0]["run"]).wait(WAIT_S_MAX)
+    assert run.result() == [[]]
+    assert run.document["maps"][0]["done"] == 1
+
+
+def test_the_scrape_of_the_guide_survives_two_machines_and_repeats_only_its_failures(
+    site, load, tmp_path, request
+) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, slots=1, lease_s=10.0)
+    request.addfinalizer(cluster.kill)
+    survivor, submitter, victim = cluster.daemons
+    script = re.search(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1]
+    flows = load(script.replace("10/s", f"{RATE}/s").replace("timeout=30", "timeout=4"))
+    urls = [f"http://127.0.0.1:{site.server_port}/{page}" for page in range(PAGES)]
+    id_ = Client(submitter.socket).submit(flows.scrape.build(urls), placement="job").id
+    running = survivor.wait_for_run(id_, lambda run: run["maps"][0]["done"] > 1400, WAIT_S_MAX)
+    assert len({job["peer"] for job in running["jobs"] if job["job"] == "fetch--batch"} - {None}) == 3
+    assert running["maps"][0]["summary"].endswith(" left")
+    victim.stop(signal.SIGKILL)
+    submitter.stop()
+
+    run = Client(survivor.socket).run(id_)
+    with pytest.raises(RunFailed, match=r"fetch: 6 of 2000 items did not complete: fetch\[101\].*500"):
+        run.wait(WAIT_S_MAX)
+    titles = [f"The title of page {page}" for page in range(PAGES)]
+    assert [item.result for item in run.items("fetch")] == [
+        None if page in BROKEN else titles[page] for page in range(PAGES)
+    ]
+    assert max(Counter(int(time_s / 2) for time_s in site.times).values()) <= 2 * RATE + 6
+    status = survivor.run_command("status", id_).stdout
+    assert not re.search(r"^fetch \(batch .* success", status, re.MULTILINE), status
+    for text in (status, format_run_report(survivor.client, run.document)):
+        assert "1,994 of 2,000 done, 6 failed" in text
+        assert f'fetch[502] "{urls[502]}": HTTPError' in text
+
+    site.is_repaired.set()
+    site.requests.clear()
+    assert run.rerun(failed=True).wait(WAIT_S_MAX).result() == titles
+    assert site.requests == Counter(BROKEN)
