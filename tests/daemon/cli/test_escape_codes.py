@@ -212,7 +212,7 @@ LOCAL_COMMANDS = frozenset(
         *("p2p peer remove", "p2p-workflow status", "p2p-workflow submit", "p2p-workflow next"),
         *("p2p-workflow complete", "p2p-workflow check-tags", "p2p-workflow clock"),
         *("github p2p-discover once", "github p2p-discover monitor", "github autoscaler"),
-        *("github discover", "github runners", "mcp", "mcp start"),  # covered by their own tests
+        *("github discover", "github runners", "mcp", "mcp start", "state save"),  # covered by their own tests
         *("bootstrap history", "bootstrap run", "testnet up", "testnet down", "testnet run", "testnet status"),
     )
 )

@@ -119,7 +119,11 @@ async def test_nested_user_namespace_exposes_nothing_more(tmp_path: Path) -> Non
 
 @pytest.mark.needs_sandbox
 @sandbox_levels
-async def test_writes_outside_the_workspace_do_not_reach_the_host(tmp_path: Path, level: Level) -> None:
+async def test_writes_outside_the_workspace_do_not_reach_the_host(
+    tmp_path: Path, level: Level, tmp_path_factory, monkeypatch
+) -> None:
+    # Showing a toolchain that another test has left would create the home in the job's private /tmp.
+    monkeypatch.setenv("HOME", str(tmp_path_factory.mktemp("home")))
     user_paths, system_paths = ["/root/x", str(Path.home() / "x")], ["/usr/x", "/etc/x"]
     script = [f"if touch {path}; then exit 1; fi" for path in user_paths] + [
         f"touch {path} || true" for path in system_paths

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.service.cache_pack import VERSION, Pack, read_pack_untrusted
-from coterie.actions.runner.service.cache_service import SMALL_MAX, CacheService
+from coterie.actions.runner.service.cache_service import EARLY_MAX, SMALL_MAX, CacheService
 from coterie.actions.runner.service.http import HttpRequest, ToolkitHttpError
 from coterie.actions.runner.service.storage import STORAGE_PREFIX, Storage
 from coterie.node.peer.artifact_store import BlobArtifactStore
@@ -87,7 +87,7 @@ async def test_all_small_caches_of_a_job_are_restorable(tmp_path: Path) -> None:
     with pytest.raises(ToolkitHttpError, match="already exists"):
         await jobs.save("object-007")
     await jobs.end()
-    assert len(jobs.published) == SMALL_MAX + 1 < CACHES_MAX
+    assert len(jobs.published) == EARLY_MAX + SMALL_MAX + 1 < CACHES_MAX
 
     jobs.begin(TOPIC, MAIN)
     assert [await jobs.find(key) for key in OBJECTS] == OBJECTS, "a pull request reads the caches of its base branch"
@@ -128,12 +128,12 @@ async def test_used_entries_are_copied_into_new_packs(tmp_path: Path) -> None:
     await jobs.end()
     for round in range(6):
         jobs.begin()
-        assert await jobs.find("object-001") == "object-001"
-        for number in range(SMALL_MAX + 1):
+        assert await jobs.find("object-011") == "object-011"
+        for number in range(EARLY_MAX + SMALL_MAX + 1):
             await jobs.save(f"{round}-{number}")
         await jobs.end()
     jobs.begin()
-    assert (await jobs.find("object-001"), await jobs.find("object-002")) == ("object-001", None)
+    assert (await jobs.find("object-011"), await jobs.find("object-012")) == ("object-011", None)
 
 
 async def test_rejects_a_key_that_contains_a_secret(tmp_path: Path) -> None:
