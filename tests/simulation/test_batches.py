@@ -7,13 +7,18 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from coterie.cluster.job_view_cache import JobViewCache
+from coterie.cluster.view_builders import build_run_view
 from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch
+from coterie.features.maps.copies import copy_result
+from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.stimuli import TaskResult
 from simulation.end import check_final_state
-from simulation.faults import Crash, Delay
+from simulation.faults import Crash, Delay, Pause
 from simulation.runner import Attempt, FakeRunner
 from simulation.swarm import Member, Swarm, SwarmSettings
+from simulation.test_repair import Team
 from simulation.test_spread import START_S, list_members
 from simulation.workloads import independent_submit
 from support.nightly import mark_nightly
@@ -79,3 +84,34 @@ def test_totals_hold_when_a_machine_crashes(seed: int) -> None:
     attempts = simulate_map(division, list_members(3, 2), seed, faults=[Crash("m1", PUSH_S + seed, 50)])
     for attempt in attempts:
         assert sum(other.started_s <= attempt.started_s < other.ended_s for other in attempts) <= division.window
+
+
+@pytest.mark.parametrize("fault", [Crash("b", 19, 100, notice_s=30), Pause("c", 19, 100)])
+def test_a_result_is_on_other_machines_before_its_job_ends(fault) -> None:
+    team = Team(faults=[fault])
+
+    async def scene(swarm: Swarm) -> None:
+        await swarm.until(20)
+        blob = swarm.blob("a", b"results")
+        assert await copy_result(team.repairers["a"].client, Artifact("results", blob, 7, 0), ())
+        assert sum(machine.files.has(blob) for machine in swarm.machines.values()) == 3
+
+    team.swarm.run(scene)
+
+
+def test_a_watcher_rebuilds_only_the_jobs_that_have_changed() -> None:
+    swarm = Swarm(SwarmSettings(seed=0), list_members(1, 2))
+
+    async def scene(swarm: Swarm) -> None:
+        await swarm.until(START_S)
+        node = swarm.machines["founder"].peer.node
+        run = node.runs.get(await node.submit(independent_submit(swarm.blob("founder"), 1000)))
+        cache = JobViewCache()
+        await trio.sleep(5)
+        before = build_run_view(node, run, {}, trio.current_time(), cache=cache).jobs
+        await trio.sleep(4)
+        after = build_run_view(node, run, {}, trio.current_time(), cache=cache).jobs
+        assert 2 < sum(old is not new for old, new in zip(before, after, strict=True)) < 30
+        assert [job.status for job in after] == [job.status for job in build_run_view(node, run, {}).jobs]
+
+    swarm.run(scene)

@@ -255,3 +255,13 @@ def test_a_published_cache_outlives_its_attempt_and_its_machine(simulate, monkey
     monkeypatch.setattr("coterie.node.peer.artifact_store.mark_used", lambda path: None)
     monkeypatch.setattr(FakeRunner, "run", run_with_cache)
     simulate(scene, 3)
+
+
+@pytest.mark.parametrize("worker", ["founder", "a"])
+def test_a_small_save_has_two_copies_besides_its_submitter(simulate, worker: str) -> None:
+    async def scene(team: StateTeam) -> None:
+        await team.submit()
+        await team.wait_for_saves(1)
+        assert set(team.list_copies()) - {"founder"} == {"a", "b"}
+
+    simulate(scene, 20, members=[Member(name, slots=int(name == worker)) for name in ("founder", "a", "b")])

@@ -16,7 +16,7 @@ import pytest
 
 from coterie import Client, RunFailed
 from coterie.features.agents.reports import format_run_report
-from support.real_daemon import ThreeDaemonCluster
+from support.real_daemon import ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
 
@@ -69,6 +69,45 @@ def packages(machine):
 @workflow
 def scheduled():
     return list_words.map([0])
+"""
+SLOW_IMPORT = """
+import os, time
+from coterie import task, workflow
+
+if "COTERIE_RUN" in os.environ:
+    time.sleep(4)
+
+@task(rate="1/s", timeout=3, batch_size=9, continue_on_error=True)
+def stamp(name):
+    if name == "fail":
+        raise ValueError(os.fsdecode(b"caf\\xe9"))
+    return time.monotonic()
+
+@task
+def list_names():
+    return [os.fsdecode(b"caf\\xe9")] * 4 + ["fail"]
+
+@workflow
+def stamps():
+    return stamp.map(list_names(), max_parallel=4)
+"""
+STALLING = """
+import os, time
+from pathlib import Path
+from coterie import File, task, workflow
+
+@task(batch_size=3)
+def work(number, mark):
+    if number:
+        os.system("coterie state save")
+        Path(mark).touch()
+        time.sleep(600)
+    Path("out").write_text("kept")
+    return File("out")
+
+@workflow
+def stall(machine, mark):
+    return work.options(runs_on=[machine]).map(range(3), mark=mark)
 """
 
 
@@ -167,6 +206,28 @@ def test_a_scheduled_workflow_is_distributed_on_request(cluster, load) -> None:
     assert started.code == 0, started.stderr
     run = client.run(client.calls.runs(1)["runs"][0]["run"]).wait(WAIT_S_MAX)
     assert run.result() == [[]]
+    assert run.document["maps"][0]["done"] == 1
+
+
+def test_the_rate_and_the_timeout_begin_after_a_slow_import(cluster, load) -> None:
+    run = Client(cluster.founder.socket).submit(load(SLOW_IMPORT).stamps.build(), placement="job")
+    *times, failed = run.wait(WAIT_S_MAX).result()
+    assert max(times) - min(times) > 2
+    assert failed is None
+
+
+def test_a_lost_batch_that_may_not_start_again_delivers_what_it_has_saved(cluster, load, tmp_path) -> None:
+    victim = cluster.daemons[2]
+    built = load(STALLING).stall.build(victim.client.status()["peer"], str(tmp_path / "mark"))
+    run = Client(cluster.founder.socket).submit(built, placement="job", care="at-most-once")
+    until((tmp_path / "mark").exists, bool, WAIT_S_MAX)
+    victim.stop(signal.SIGKILL)
+    victim.start().wait_until_ready()
+    with pytest.raises(RunFailed, match="2 of 3 items"):
+        run.wait(WAIT_S_MAX)
+    first, *others = run.items("work")
+    assert first.result.read_text() == "kept"
+    assert [item.state for item in others] == ["unfinished"] * 2
     assert run.document["maps"][0]["done"] == 1
 
 

@@ -188,3 +188,21 @@ def test_run_page_is_accessible(daemon: DaemonProcess, chromium: Browser, failed
         )
         == []
     )
+
+
+def test_a_map_is_one_row_with_its_failed_items(daemon: DaemonProcess, chromium: Browser, tmp_path) -> None:
+    (tmp_path / "map.yml").write_text("""coterie: 1
+steps:
+  fetch: {type: map, items: [a, <i>b</i>], step: {type: shell, run: exit $COTERIE_ITEM_INDEX}}
+""")
+    run = daemon.run_command("submit", tmp_path / "map.yml", "--placement", "job").stdout.strip()
+    daemon.wait_until_finished(run, RUN_S_MAX)
+    script = """
+        const text = await page.getByRole("region", { name: "Maps" }).innerText();
+        return [text, await page.locator("#jobs .number").innerText(), await axe(page)];
+    """
+    text, jobs, violations = visit(daemon, chromium, f"/runs/{run}", script)
+    assert "1 of 2 done, 1 failed" in text
+    assert 'fetch[1] "<i>b</i>"' in text
+    assert jobs == "1"
+    assert violations == []

@@ -141,6 +141,23 @@ def test_task_is_retried_when_its_workers_daemon_is_killed(pair: tuple[DaemonPro
     one.assert_store_valid()
 
 
+def test_a_worker_that_finishes_during_a_restart_continues(pair, monkeypatch) -> None:
+    daemon, _ = pair
+    client = Client(daemon.socket)
+    submitted = client.submit_task("work")
+    monkeypatch.setattr("coterie.client.worker_task.sleep", lambda _: daemon.start().wait_until_ready())
+    with client.next_task(wait=WAIT_S) as task:
+        daemon.stop()
+        task.complete(1)
+    client.submit_task("more work")
+    daemon.stop()
+    while not submitted.done:
+        with client.next_task(wait=WAIT_S) as task:
+            task.complete(1)
+        submitted.refresh()
+    assert submitted.output == 1
+
+
 def _heartbeat(task: WorkerTask) -> str:
     try:
         task.heartbeat()

@@ -14,13 +14,14 @@ from coterie.engine.distributed.payload import RunOptions
 from coterie.engine.functions.values import encode_value
 from coterie.engine.handle import Handle
 from coterie.engine.nested_handles import find_handles
-from coterie.engine.planning.nested_steps import iter_all_steps
 from coterie.formats.documents import MemberDocument
+from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.resources import parse_request, parse_resource_label
 
 OLDER_RELEASES: Final = frozenset({"", "0.1", "0.2", "0.3", "0.4", "0.5"})
 OLDER_NOTE: Final = (
-    "until its machines run release 0.6, each map is one job, results must be small, and files do not travel"
+    "until its machines run release 0.6, each map is one job, results must be small, and the workflow's modules cannot "
+    "use File, or runs_on and batch_size in @task"
 )
 RETURNS_CHARS_MAX: Final = 1024
 

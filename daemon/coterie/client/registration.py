@@ -9,8 +9,8 @@ from coterie.client.calls.client import Client, Document
 from coterie.client.calls.connection import RequestRejected
 from coterie.client.request import PreparedWorkflow, upload_tree
 from coterie.client.schedule import Schedule
-from coterie.engine.planning.nested_steps import iter_all_steps
 from coterie.formats.documents import RegistrationDocument
+from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.errors import UserError
 
 _FILE_POSITION: Final = re.compile(r"^\S+?:(\d+):\d+: ", re.MULTILINE)

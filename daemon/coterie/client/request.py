@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
-from coterie.engine.planning.nested_steps import iter_all_steps
+from coterie.formats.nested_steps import iter_all_steps
 from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
 

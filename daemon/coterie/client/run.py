@@ -92,7 +92,8 @@ class Run:
     def result(self, step: str | None = None) -> Any:
         """Wait like `wait`, and return the workflow function's value. With `step`, return that step's result at once.
 
-        Results are JSON, except for each `File`. Raise UserError if the result is unavailable.
+        The value of a `coterie: 1` file is its outputs. Results are JSON, except for each `File`.
+        Raise UserError if the result is unavailable.
         """
         if step is None:
             return self.wait()._resolve_returned()
@@ -122,6 +123,8 @@ class Run:
                 return read_returned().get(step)
             return self._reader.read_result(completed[step]) if step in completed else None
 
+        if self._spec is not None and self._returned is None:
+            return self.outputs or None
         if self._spec is not None:
             return resolve_handles(self._returned, lambda handle: read(handle.step))
         for job in self.document["jobs"]:

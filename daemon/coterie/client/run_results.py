@@ -13,7 +13,7 @@ from typing import Any, Literal
 from coterie.client.calls.client import Client
 from coterie.engine.distributed.stored_results import RESULT_MEMBER, RETURNED_ARTIFACT, StoredMap
 from coterie.engine.functions.archives import Archives
-from coterie.engine.functions.file import REFERENCE_KEY, Reference, receive_file
+from coterie.engine.functions.file import REFERENCE_KEY, Reference, restore_file
 from coterie.engine.functions.values import to_json_or_document
 from coterie_protocols.errors import UserError
 
@@ -69,7 +69,7 @@ class ResultReader:
     def _receive_file(self, document: dict[str, Any]) -> object:
         match document.get(REFERENCE_KEY):
             case [str(artifact), str(member)]:
-                return receive_file(Reference(artifact, member), self._archives.extract)
+                return restore_file(None, Reference(artifact, member), self._archives.extract)
             case _:
                 return document
 

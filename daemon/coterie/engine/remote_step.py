@@ -93,7 +93,7 @@ async def _run_role(work: JobAssignment) -> StepReport:
             return await run_workflow(work)
         case _:
             report = await run_step(work)
-            store_files(work)
+            store_files(work.outbox)
             return report
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from prometheus_client.registry import Collector
 
-from coterie.actions.runner.jobs.feature_actions import FeatureAction
+from coterie.actions.runner.jobs.feature_actions import FeatureAction, StateReader
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
@@ -45,6 +45,7 @@ class Extensions(ApiExtensions):
     actions: dict[str, FeatureAction] = field(default_factory=dict[str, FeatureAction])
     """The implementations of actions that `runner/built_in` only declares."""
     stores: list[FeatureStore] = field(default_factory=list[FeatureStore])
+    state_readers: list[StateReader] = field(default_factory=list[StateReader])
     map_summaries: list[MapSummary] = field(default_factory=list[MapSummary])
     job_tokens: TokenIssuer | None = None
     update_pull_request_comment: CommentUpdater | None = None

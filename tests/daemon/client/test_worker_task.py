@@ -17,6 +17,7 @@ class FakeCalls:
 
     def __init__(self, *responses: Any) -> None:
         self.responses: Iterator[Any] = iter(responses)
+        self.path = object()
         self.requests: list[Any] = []
 
     def _respond(self, *request: Any) -> Any:

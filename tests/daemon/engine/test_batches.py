@@ -14,7 +14,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie import File, task, workflow
+from coterie import File, WorkflowFailed, task, workflow
 from coterie.actions.runner.steps.environment_files import parse_key_values
 from coterie.client.requirements import read_requirements
 from coterie.engine.distributed.division import MapLimits, divide
@@ -98,6 +98,7 @@ class MapRun:
             self.artifacts[name] = self.directory / file
         answers = {
             "list": list(self.artifacts),
+            "recover": "nothing",
             "fetch": self.artifacts.get(name),
             "mask": text.replace("hunter2", "***"),
         }
@@ -159,6 +160,15 @@ def test_a_tolerated_failure_has_no_result_and_its_error_is_masked(tmp_path) -> 
     assert "*** is refused" in run.find_journal("001").read_text()
 
 
+def test_a_result_that_cannot_be_stored_fails_only_its_item(tmp_path, monkeypatch) -> None:
+    async def call(self, call):
+        return chr(call.context.item)
+
+    monkeypatch.setattr(MapRun, "_call", call)
+    run = MapRun(tmp_path, [0xDCE9, 97], CHILD | {"tolerated": True, "batch_size": 2})
+    assert run.finish()["result"] == '[null,"a"]'
+
+
 def test_a_nested_map_stays_in_its_batch(tmp_path) -> None:
     run = MapRun(tmp_path, [[], [7]], {"type": "map", "config": {"items": "${{ item }}", "step": CHILD}})
     assert json.loads(run.finish()["result"]) == [[], [[7, "first/fetch[1][0]"]]]
@@ -213,6 +223,12 @@ def test_a_file_is_a_path_in_one_process(tmp_path, has_store: bool) -> None:
     copy = task(name="copy")(lambda directory: File(shutil.copy(directory / "a", tmp_path / "b")))
     flow = workflow(id="w")(lambda: copy(File(tmp_path)))
     assert flow.options(store=tmp_path / "db" if has_store else None)().read_text() == "text"
+
+
+def test_items_in_one_process_cannot_return_the_same_path(tmp_path) -> None:
+    write = task(name="write")(lambda _: File(tmp_path / "out"))
+    with pytest.raises(WorkflowFailed, match="its own path"):
+        workflow(id="w")(lambda: write.map(range(2)))()
 
 
 @pytest.mark.parametrize("member", ["../outside", "{}/outside", "a/../../outside"])

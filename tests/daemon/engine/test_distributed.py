@@ -268,7 +268,7 @@ def test_oversized_condition_is_evaluated_in_the_job() -> None:
     assert len(jobs["few"].if_) > 10_000
     assert jobs["after"].if_ == "always() && (needs.last.result == 'success' && needs.last.outputs.state != 'skipped')"
     part = extract_step_workflow(spec, spec.steps[-3])
-    needs = dict.fromkeys(ids, NeededJob("success", {"state": "completed"}))
+    needs = dict.fromkeys(ids, NeededJob("success", {"state": "completed", "result": "1"}))
     assert runs(part, build_initial_rows(part, "last", needs, 1, None))
     assert not runs(part, build_initial_rows(part, "last", {**needs, ids[7]: NeededJob("failure", {})}, 1, None))
 

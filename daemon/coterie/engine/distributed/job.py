@@ -20,7 +20,7 @@ from coterie.engine.distributed.payload import (
     read_json,
     read_payload,
 )
-from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_journal
+from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_files, name_journal
 from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
 from coterie.engine.executor.state import ExecutionState
 from coterie.engine.functions.archives import Archives, open_job_archives
@@ -146,7 +146,7 @@ class JobAssignment:
     def outbox(self) -> Path:
         """The directory of the files that tasks return, which has the name of their artifact."""
         owner = name_journal(self.step, self.batch) if self.role == "batch" else self.step or WORKFLOW_JOB_ID
-        return self.temporary / STATE_DIR / f"{owner}.files"
+        return self.temporary / STATE_DIR / name_files(owner)
 
     def build_spec(self) -> WorkflowSpec:
         """Return the part of the workflow that this job runs. Raise UserError if the step does not exist."""

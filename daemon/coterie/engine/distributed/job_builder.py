@@ -90,6 +90,7 @@ class JobBuilder:
         job = self._build_step_job(step, (), [])
         job["needs"] = [step.id + ITEMS_SUFFIX, step.id + BATCH_SUFFIX]
         job["if"] = f"!cancelled() && needs.{step.id}{ITEMS_SUFFIX}.result != 'skipped'"
+        job["outputs"] |= _forward_outputs("progress")
         job["steps"][-1]["env"][ROLE_VARIABLE] = "gather"
         return job
 

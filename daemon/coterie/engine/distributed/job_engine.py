@@ -5,6 +5,7 @@ import re
 import time
 from collections.abc import Callable, Container, Sequence
 from math import prod
+from pathlib import Path
 from typing import Any, Final
 
 from coterie.engine.distributed import packages
@@ -63,18 +64,18 @@ async def run_workflow(work: JobAssignment) -> StepReport:
     outputs = serialize_outputs(result.outputs)
     if steps:
         store_result(RETURNED_ARTIFACT, returned)
-    store_files(work, set(re.findall(r"([0-9a-f]{32})/", outputs + returned.decode())))
+    store_files(work.outbox, set(re.findall(r"([0-9a-f]{32})/", outputs + returned.decode())))
     return StepReport("completed", result=outputs)
 
 
-def store_files(work: JobAssignment, only: Container[str] | None = None) -> None:
+def store_files(outbox: Path, only: Container[str] | None = None) -> None:
     """Store the files that the job's tasks have returned, or `only` those in certain directories of its outbox."""
-    directories = [path for path in work.outbox.glob("*") if only is None or path.name in only]
+    directories = [path for path in outbox.glob("*") if only is None or path.name in only]
     if directories:
-        with create_artifact(work.outbox.name) as archive:
+        with create_artifact(outbox.name) as archive:
             for directory in directories:
                 for path in directory.rglob("*"):
-                    archive.write(path, path.relative_to(work.outbox))
+                    archive.write(path, path.relative_to(outbox))
 
 
 def _prepare_engine(

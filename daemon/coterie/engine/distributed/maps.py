@@ -1,9 +1,11 @@
 """What the three kinds of job of a divided map do. See `job_builder.py`, and SPEC.md section 7.11."""
 
 import json
+from collections import Counter
 from contextlib import closing
 from dataclasses import asdict, replace
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import anyio
@@ -13,7 +15,7 @@ from coterie.engine.distributed.division import Division, divide, name_batch
 from coterie.engine.distributed.job import JobAssignment, StepReport, format_workflow_command, print_line, write_outputs
 from coterie.engine.distributed.job_engine import run_step, store_files
 from coterie.engine.distributed.payload import STATE_DIR, iter_with_nested
-from coterie.engine.distributed.stored_results import JOURNAL_MEMBER, ItemRow, StoredMap, name_journal
+from coterie.engine.distributed.stored_results import JOURNAL_MEMBER, ItemRow, StoredMap, name_files, name_journal
 from coterie.engine.executor.attempt_tracker import describe_failed_items, describe_oversized_results
 from coterie.engine.executor.execution import LiveExecution
 from coterie.engine.executor.pacing import Pacer
@@ -24,7 +26,7 @@ from coterie.engine.model import Json, StepSpec
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Expand, Services, StepCall
 from coterie.engine.steps.map import MapConfig, MapExecutor
-from coterie.formats.map_progress import REPORT_INTERVAL_S
+from coterie.formats.map_progress import REPORT_INTERVAL_S, BatchProgress
 from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
 
 MASKED_CHARS_MAX: Final = 64 * 1024
@@ -83,14 +85,22 @@ async def run_batch(work: JobAssignment) -> StepReport:
         try:
             return await _run_items(work, division, pending, journal)
         finally:  # a cancelled batch also delivers its finished items
-            store_files(work)  # first, because the journal refers to them
-            with create_artifact(name_journal(work.step, work.batch)) as archive:
-                archive.write(path, JOURNAL_MEMBER)
-            write_outputs(work.output, {"progress": json.dumps(asdict(journal.progress), ensure_ascii=False)})
+            _store_batch(path.parent, name_journal(work.step, work.batch))
+            _write_progress(work, journal.progress)
+
+
+def _store_batch(state: Path, name: str) -> None:
+    store_files(state / name_files(name))  # first, because the journal refers to them
+    with create_artifact(name) as archive:
+        archive.write(state / JOURNAL_MEMBER, JOURNAL_MEMBER)
+
+
+def _write_progress(work: JobAssignment, progress: BatchProgress) -> None:
+    write_outputs(work.output, {"progress": json.dumps(asdict(progress), ensure_ascii=False)})
 
 
 def _mask(text: str) -> str:
-    return str(ask_runner("mask", text=text[:MASKED_CHARS_MAX]))
+    return str(ask_runner("mask", text=text[:MASKED_CHARS_MAX].encode(errors="backslashreplace").decode()))
 
 
 async def _run_items(
@@ -127,18 +137,34 @@ def gather_results(work: JobAssignment) -> StepReport:
     if listing.get("state") != "completed":
         return StepReport("failed", error=listing.get("error") or f"the job {work.step}{ITEMS_SUFFIX} did not finish")
     print_line(f"For the output of the items, run: coterie logs {work.run} {work.step}{BATCH_SUFFIX}")
+    stored = StoredMap(work.archives, work.step)
+    _recover_lost_batches(work, stored)
+    states = Counter[str]()
     results: list[bytes] = []
     failed: list[ItemRow] = []
     bytes_max = EngineSettings().result_bytes_max
     size = 0
-    for row in StoredMap(work.archives, work.step).read_rows(set(ask_runner("list"))):
+    for row in stored.read_rows(set(ask_runner("list"))):
+        states[row.state] += 1
         results.append(encode_json_bytes(row.result))
         size += len(results[-1]) + 1
         if size > bytes_max:
             return StepReport("failed", error=describe_oversized_results(bytes_max))
         if row.state in ("failed", "unfinished"):
             failed.append(row)
+    _write_progress(work, BatchProgress(states["completed"], states["failed"] + states["tolerated"]))
     if failed:
         ids = [f"{work.step}[{row.index}]" for row in failed]
         return StepReport("failed", error=describe_failed_items(ids, len(results), failed[0].error))
     return StepReport.from_result(b"[" + b",".join(results) + b"]")
+
+
+def _recover_lost_batches(work: JobAssignment, stored: StoredMap) -> None:
+    """Store the last save of each batch that has ended without its artifact, so that its results can be read."""
+    artifacts = set(ask_runner("list"))
+    for batch in range(len(stored.read_division().sizes)):
+        name = name_journal(work.step, batch)
+        if name not in artifacts:
+            state = work.temporary / ask_runner("recover", name=name_batch(batch))
+            if (state / JOURNAL_MEMBER).exists():
+                _store_batch(state, name)

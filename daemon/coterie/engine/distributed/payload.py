@@ -14,9 +14,9 @@ from coterie.engine.distributed.division import MapLimits
 from coterie.engine.functions import binding
 from coterie.engine.functions.values import contains_markers
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
-from coterie.engine.planning.nested_steps import iter_all_steps
 from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_bytes
 from coterie.engine.templates import find_condition_references, find_template_references
+from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.errors import UserError
 
 KEY: Final = "coterie"

@@ -40,6 +40,10 @@ def name_journal(step: str, batch: int) -> str:
     return f"{step}.batch-{name_batch(batch)}"
 
 
+def name_files(owner: str) -> str:
+    return f"{owner}.files"
+
+
 def store_result(artifact: str, data: bytes) -> None:
     with create_artifact(artifact) as archive:
         archive.writestr(RESULT_MEMBER, data)

@@ -27,7 +27,7 @@ def describe_failed_items(ids: Sequence[str], count: int, first_reason: str) -> 
 
 def describe_oversized_results(bytes_max: int) -> str:
     problem = f"the combined results exceed {bytes_max} bytes of JSON (result_bytes_max)"
-    return f"{problem}: write them to files and return the file names"
+    return f"{problem}: write them to files and return the file names, each as a coterie.File"
 
 
 class AttemptTracker:

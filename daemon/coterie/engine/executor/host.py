@@ -33,11 +33,13 @@ from coterie.engine.functions.threads import call_in_thread
 from coterie.engine.functions.values import as_json
 from coterie.engine.log import log
 from coterie.engine.model import Json, StepSpec
-from coterie.engine.steps.executor import Chosen, Expand, Resources, StepCall, StepExecutor
+from coterie.engine.steps.executor import Chosen, Expand, OnLoaded, Resources, StepCall, StepExecutor
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 CONFIGS_MAX: Final = 1024
+IMPORT_S_MAX: Final = 3600.0
+"""How long a batch may take to import a module, which can load a model, before the timeouts of its item begin."""
 BLOCKING_HINT: Final = (
     "an async function that blocks stalls all other steps and cannot time out; make it a regular (non-async) function"
 )
@@ -79,13 +81,19 @@ class ExecutionHost:
 
     async def run_attempt(self, live: ExecutionState, running: RunningStep) -> AttemptResult:
         """Run one attempt. If it raises, classify the error and schedule a retry if the step's policy allows one."""
-        await live.pacer.wait(running.spec)
+        is_paced_in_worker = self._is_paced_in_worker(live, running.spec)
+        if not is_paced_in_worker:
+            await live.pacer.wait(running.spec)
         limit = TimeLimits(live, running)
+        on_loaded = None
+        if is_paced_in_worker:
+            limit.postpone(IMPORT_S_MAX)
+            on_loaded = partial(_wait_for_turn, live, running.spec, limit)
         heartbeat = limit.heartbeat if limit.has_timeout else running.heartbeat
         context = self._build_context(live, running.position, running.spec, running.attempt, running.retries, heartbeat)
         CONTEXT.set(context)
         try:
-            value = await self._execute(live, running, context, limit)
+            value = await self._execute(live, running, context, limit, on_loaded)
         except Exception as error:  # noqa: BLE001 - a step may raise anything; the classifier interprets it
             return self._build_failed_result(live, running, error)
         finally:
@@ -200,11 +208,28 @@ class ExecutionHost:
 
     # --- one attempt ---
 
+    def _is_paced_in_worker(self, live: ExecutionState, step: StepSpec) -> bool:
+        """Calls that took their turns before their workers had started would all begin at once."""
+        is_paced = bool(step.rate) or live.pacer.is_batch
+        return (
+            is_paced and self.core.settings.isolate_functions and step.type == "process" and "function" in step.config
+        )
+
     async def _execute(
-        self, live: ExecutionState, running: RunningStep, context: ExecutionContext, limit: TimeLimits
+        self,
+        live: ExecutionState,
+        running: RunningStep,
+        context: ExecutionContext,
+        limit: TimeLimits,
+        on_loaded: OnLoaded | None,
     ) -> Any:
         call = self._call(
-            live, running.spec, context, self._get_dependency_results(live, running.position), running.attempt
+            live,
+            running.spec,
+            context,
+            self._get_dependency_results(live, running.position),
+            running.attempt,
+            on_loaded,
         )
         self._watchdog.register(call, running, limit)
         try:
@@ -227,6 +252,7 @@ class ExecutionHost:
         context: ExecutionContext,
         results: Mapping[str, Json],
         attempt: int,
+        on_loaded: OnLoaded | None = None,
     ) -> Any:
         executor = self.get_executor(step.type)
         call = StepCall(
@@ -238,6 +264,7 @@ class ExecutionHost:
             idempotency_key=context.idempotency_key,
             log=partial(self.core.output.line, live.record, step.id, attempt),
             progress=context.progress,
+            on_loaded=on_loaded,
         )
         try:
             return await executor.execute(call)
@@ -326,6 +353,12 @@ class ExecutionHost:
         if self.core.threads is None:
             self.core.threads = anyio.CapacityLimiter(self.core.settings.threads_max)
         return self.core.threads
+
+
+async def _wait_for_turn(live: ExecutionState, step: StepSpec, limit: TimeLimits) -> None:
+    limit.postpone(float("inf"))
+    await live.pacer.wait(step)
+    limit.restart()
 
 
 def _extract_interruption(error: BaseException) -> BaseException | None:

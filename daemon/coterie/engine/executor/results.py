@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final, Literal
 
-from pydantic_core import to_json
+from pydantic_core import PydanticSerializationError, to_json
 
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.functions.objects import LocalObjects, pickle_value
@@ -63,7 +63,10 @@ class ResultStore:
             return None
         if self._mode == "objects" and _is_large(value):
             return to_json(self.local_objects.hold(value))
-        data = to_json(self.encode(value), inf_nan_mode="constants")
+        try:
+            data = to_json(self.encode(value), inf_nan_mode="constants")
+        except PydanticSerializationError as error:
+            raise ConfigurationFailure(f"the result cannot be stored: {error}", detail="") from None
         if self._mode == "objects":
             return data
         if not self.fits(len(data)):

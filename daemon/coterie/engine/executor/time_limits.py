@@ -21,17 +21,35 @@ class TimeLimits:
             step.timeout_s is None and step.total_timeout_s is None and self._heartbeat_timeout_s is None
         )
         self.scope: anyio.CancelScope | None = None
-        if not self.has_timeout:
-            return
+        self._postponed_until_s: float | None = None
+        if self.has_timeout:
+            self._spent_s = (running.started_ms - live.get_first_attempt_ms(running.position)) / MS
+            self._start()
+
+    def _start(self) -> None:
+        step = self._running.spec
         now_s = anyio.current_time()
         self._attempt_deadline_s = _compute_deadline(now_s, step.timeout_s)
-        spent_s = (running.started_ms - live.get_first_attempt_ms(running.position)) / MS
-        self._total_deadline_s = _compute_deadline(now_s - spent_s, step.total_timeout_s)
+        self._total_deadline_s = _compute_deadline(now_s - self._spent_s, step.total_timeout_s)
         self._last_heartbeat_s = now_s
+
+    def postpone(self, seconds: float) -> None:
+        """Replace the timeouts by this one until `restart`."""
+        self._postponed_until_s = anyio.current_time() + seconds
+        if self.scope is not None:
+            self.scope.deadline = self.deadline
+
+    def restart(self) -> None:
+        self._postponed_until_s = None
+        if self.scope is not None:
+            self._start()
+            self.scope.deadline = self.deadline
 
     @property
     def deadline(self) -> float:
         """The earliest deadline, on the event loop's clock."""
+        if self._postponed_until_s is not None:
+            return self._postponed_until_s
         return min(
             self._attempt_deadline_s,
             self._total_deadline_s,
@@ -51,6 +69,8 @@ class TimeLimits:
     def describe_timeout(self) -> str:
         """Return a message that describes which timeout expired."""
         step, deadline = self._running.spec, self.deadline
+        if self._postponed_until_s is not None:
+            return "timed out while importing its module"
         if deadline == self._attempt_deadline_s:
             return f"timed out after {step.timeout_s:g} s"
         if deadline == self._total_deadline_s:

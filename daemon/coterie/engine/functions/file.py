@@ -7,14 +7,17 @@ on the standard library.
 
 import os
 from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from coterie.engine.context import CONTEXT
+from coterie.engine.context import CONTEXT, ExecutionContext
+from coterie.engine.error_classes import ConfigurationFailure
 
 OUTBOX_VARIABLE: Final = "COTERIE_ENGINE_OUTBOX"
 """Names the directory for the job's files. It has the name of their artifact."""
 REFERENCE_KEY: Final = "$coterie:file"
+CHECKED_PATHS_MAX: Final = 4096
 
 
 class Reference(NamedTuple):
@@ -33,8 +36,11 @@ class File(os.PathLike[str]):
     _reference: Reference | None = None
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        is_in_step = CONTEXT.get(None) is not None  # other relative paths refer to the source tree of each machine
-        self._path: Path | None = Path(os.path.abspath(path) if is_in_step else path)
+        context = CONTEXT.get(None)
+        # Outside a task, a relative path refers to the source tree of each machine.
+        self._path: Path | None = Path(path if context is None else os.path.abspath(path))
+        if context is not None and OUTBOX_VARIABLE not in os.environ:
+            _require_own_path(context, self._path)
         self._extract: Callable[[str, str], Path] = _extract_in_job
 
     @property
@@ -64,16 +70,35 @@ class File(os.PathLike[str]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         if OUTBOX_VARIABLE not in os.environ:
-            return File, (str(self.path),)
+            return restore_file, (self.path, None)
         if self._path is not None:  # the task may have changed a file that it received
-            self._reference = _copy_to_outbox(self._path)
-        return receive_file, (self._reference,)
+            try:
+                self._reference = _copy_to_outbox(self._path)
+            except (OSError, ValueError) as error:
+                raise ConfigurationFailure(f"cannot copy a File of the result: {error}", detail="") from None
+        return restore_file, (None, self._reference)
 
 
-def receive_file(reference: Reference, extract: Callable[[str, str], Path] | None = None) -> File:
-    """Return a File that is fetched on first use. Stored pickles name this function, so it must not be moved."""
-    file = File("")
-    file._path = None
+def _require_own_path(context: ExecutionContext, path: Path) -> None:
+    """Outside a job nothing is copied, so the results of items that share a path would all have the last content."""
+    steps = _list_users(context.execution_id, context.step_id.partition("[")[0], path)
+    steps.append(context.step_id)
+    if steps[0] != context.step_id:
+        problem = f"{steps[0]} also returns {path}"
+        raise ConfigurationFailure(f"{problem}: give each item its own path, as with tempfile.mkdtemp()", detail="")
+
+
+@lru_cache(maxsize=CHECKED_PATHS_MAX)
+def _list_users(execution: str, step: str, path: Path) -> list[str]:
+    return []
+
+
+def restore_file(
+    path: Path | None, reference: Reference | None, extract: Callable[[str, str], Path] | None = None
+) -> File:
+    """Without a `path`, the File is fetched on first use. Stored pickles name this function, so it must not move."""
+    file = File.__new__(File)
+    file._path = path
     file._reference = reference
     file._extract = extract or _extract_in_job
     return file

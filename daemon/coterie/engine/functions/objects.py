@@ -4,6 +4,7 @@ Worker processes import this module, so it may depend only on the standard libra
 """
 
 import base64
+import json
 import pickle
 from collections.abc import Mapping
 from contextlib import suppress
@@ -26,6 +27,8 @@ def pickle_value(value: Any) -> Json:
     try:
         data = pickle.dumps(value, protocol=5)
         pickle.loads(data)  # otherwise the step would complete with an unreadable result
+    except ConfigurationFailure:
+        raise
     except Exception as error:  # noqa: BLE001 - a user-defined __reduce__ may raise anything
         raise ConfigurationFailure(
             f"a {type(value).__qualname__} cannot be stored or sent to another process ({error}): pass plain data "
@@ -41,8 +44,10 @@ def pickle_value(value: Any) -> Json:
 def pickle_with_json(value: Any) -> Json:
     """Pickle a value and, if possible, add a JSON view for readers that must not execute its code."""
     document = pickle_value(value)
-    with suppress(ConfigurationFailure):  # Python functions can still use the pickle
-        document["json"] = to_readable_json(value)
+    with suppress(ConfigurationFailure, UnicodeError):  # Python functions can still use the pickle
+        view = to_readable_json(value)
+        json.dumps(view, ensure_ascii=False).encode()  # a file name can have a lone surrogate
+        document["json"] = view
     return document
 
 

@@ -153,6 +153,8 @@ def _handle_call(channel: WorkerChannel, call: dict[str, Any]) -> bytes:
 
 def _execute_call(channel: WorkerChannel, call: dict[str, Any]) -> Any:
     function = _load_function_cached(call["function"], call["source_dir"])
+    if call.get("is_load"):
+        return None
     context = ExecutionContext(
         **_decode_context_fields(call["context"]), run=RemoteRunReader(channel), progress=channel.send_heartbeat
     )

@@ -30,6 +30,8 @@ class WorkerProcess:
 
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
+        self.loaded: set[str] = set()
+        """The functions that it has been asked to import ahead of their calls."""
         self._socket: socket.socket | None = None
         self._process: Process | None = None
         self._reader = WorkerMessageReader()

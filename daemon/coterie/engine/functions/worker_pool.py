@@ -4,7 +4,7 @@ import json
 import os
 import sys
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final
@@ -45,6 +45,8 @@ class WorkerCall:
     args: list[Json] | None = None
     kwargs: Mapping[str, Json] | None = None
     python: str | None = None
+    on_loaded: Callable[[], Awaitable[None]] | None = None
+    """Awaited once the worker has imported the function."""
 
     def to_message(self, bytes_max: int) -> dict[str, Any]:
         """Return the call as a protocol message."""
@@ -141,6 +143,10 @@ class FunctionWorkerPool:
         """Send a call and handle the worker's heartbeats and queries until its response arrives."""
         bytes_max = self._settings.result_bytes_max
         with worker.redirect_output(log):
+            if call.on_loaded is not None:
+                if failure := await _load_function(worker, call):
+                    return failure
+                await call.on_loaded()
             try:
                 await worker.send(call.to_message(bytes_max))
             except (TypeError, ValueError) as error:
@@ -191,6 +197,19 @@ class FunctionWorkerPool:
             await worker.close()
             raise
         return worker
+
+
+async def _load_function(worker: WorkerProcess, call: WorkerCall) -> dict[str, Any] | None:
+    """Return the worker's response if the import fails."""
+    if call.function not in worker.loaded:
+        await worker.send(
+            call.to_message(OVERHEAD_BYTES) | {"is_load": True, "results": {}, "args": None, "kwargs": None}
+        )
+        response = await worker.receive(OVERHEAD_BYTES)
+        if "failed" in response:
+            return response
+        worker.loaded.add(call.function)
+    return None
 
 
 def _get_worker_key(call: WorkerCall) -> _WorkerKey:

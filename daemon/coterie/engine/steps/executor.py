@@ -4,7 +4,7 @@ Third parties implement this interface, so keep it small.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
@@ -17,6 +17,7 @@ from coterie.engine.model import Json, StepSpec
 from coterie.engine.settings import EngineSettings
 
 Config = TypeVar("Config", bound=BaseModel)
+OnLoaded = Callable[[], Awaitable[None]]
 
 
 class Resource(Protocol):
@@ -66,6 +67,7 @@ class StepCall(Generic[Config]):
         idempotency_key: A key that is the same for every attempt of this step in this execution.
         log: Writes one line to the step's log.
         progress: Sends a heartbeat with a progress message, which may be empty.
+        on_loaded: Only for `process` steps: awaited between the import of the function and its call.
     """
 
     step: StepSpec
@@ -76,6 +78,7 @@ class StepCall(Generic[Config]):
     idempotency_key: str
     log: Callable[[str], None]
     progress: Callable[[str], None]
+    on_loaded: OnLoaded | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,6 +109,7 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
             args=call.config.args,
             kwargs=call.config.kwargs,
             python=call.config.python,
+            on_loaded=call.on_loaded,
         )
         return await workers.call(
             spawner, function, call.log if call.step.heartbeat_timeout_s is None else _log_with_heartbeat(call)

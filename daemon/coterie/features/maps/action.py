@@ -10,23 +10,24 @@ import trio
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed
-from coterie.actions.runner.built_in.helper_process import copy_to_job
+from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.built_in.upload_artifact import store_artifact
 from coterie.actions.runner.files.exchange import UnexpectedFile
-from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.actions.runner.jobs.feature_actions import RunningJob, StateReader
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.engine.functions.runner_socket import EXCHANGE_VARIABLE, FIRST_RUN_VARIABLE, SOCKET_VARIABLE
 from coterie.features.maps.copies import copy_result
 from coterie.features.maps.progress import BoundedProgress, ProgressBoard, Report, receive_message
 from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.names import BATCH_SUFFIX
 
 CONCURRENT_REQUESTS_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    action: Literal["list", "fetch", "store", "mask", "report"]
+    action: Literal["list", "fetch", "store", "mask", "report", "recover"]
     name: str = ""
     file: Annotated[str, Field(pattern=r"^results-[0-9a-f]{32}$")] = ""
     """A name in the exchange directory. A path could lead to the daemon's own files."""
@@ -37,17 +38,20 @@ class _Request:
 _REQUEST: Final = TypeAdapter(_Request)
 
 
-async def run_engine_step(board: ProgressBoard, repair: RepairClient, call: ActionCall, job: RunningJob) -> None:
+async def run_engine_step(
+    board: ProgressBoard, repair: RepairClient, read_state: StateReader, call: ActionCall, job: RunningJob
+) -> None:
     listener = await job.cleanup.enter_async_context(listen_to_job(call, SOCKET_VARIABLE, {}))
     call.env[EXCHANGE_VARIABLE] = call.exchange.get_path("")
     call.env[FIRST_RUN_VARIABLE] = job.attempt.first_run or job.attempt.run
-    job.nursery.start_soon(_Server(board, repair, call, job).serve, listener)
+    job.nursery.start_soon(_Server(board, repair, read_state, call, job).serve, listener)
 
 
 @dataclass(slots=True)
 class _Server:
     board: ProgressBoard
     repair: RepairClient
+    read_state: StateReader
     call: ActionCall
     job: RunningJob
     _fetched: dict[str, str] = field(default_factory=dict[str, str])
@@ -82,6 +86,10 @@ class _Server:
                 return await self._fetch(request.name)
             case "mask":
                 return self.call.masker.mask(request.text)
+            case "recover":
+                directory = generate_file_name("batch")
+                await self.read_state(self.call, self.job, f"{attempt.task}{BATCH_SUFFIX} ({request.name})", directory)
+                return directory
             case "store":
                 await self._store(request.name, request.file)
             case "report" if request.progress is not None:

@@ -14,5 +14,7 @@ def install(host: FeatureHost) -> None:
     board = ProgressBoard(host.node, host.streams)
     host.streams.register(PROGRESS_SERVICE, board.handle_stream)
     host.extensions.tasks.append(board.share_periodically)
-    host.extensions.actions[ENGINE_ACTION] = partial(run_engine_step, board, RepairClient(host.node, host.streams))
+    [read_state] = host.extensions.state_readers
+    repair = RepairClient(host.node, host.streams)
+    host.extensions.actions[ENGINE_ACTION] = partial(run_engine_step, board, repair, read_state)
     host.extensions.map_summaries.append(lambda run: summarize_maps(run, board.get, host.node.now().wall_ms))

@@ -48,8 +48,10 @@ def _summarize(
 ) -> MapView:
     total_text = divider.outputs.get("total", "")
     total = int(total_text) if re.fullmatch(r"[0-9]{1,9}", total_text) else None
-    done = sum(report.done for report in progress.values())
-    failed = sum(report.failed for report in progress.values())
+    gathered = _read_output(job)  # a lost batch has reported more than it has saved
+    counts = [gathered] if gathered else list(progress.values())
+    done = sum(report.done for report in counts)
+    failed = sum(report.failed for report in counts)
     failures = sorted((item for report in progress.values() for item in report.failures), key=lambda item: item.index)
     rate = _measure_rate([batch for batch in batches if batch.kept_from is None], progress, now_s)
     status = job.status

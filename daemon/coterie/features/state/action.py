@@ -10,7 +10,7 @@ import trio
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_input, get_required_input
 from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINER_PYTHON
 from coterie.actions.runner.built_in.job_socket import listen_to_job
-from coterie.actions.runner.jobs.contexts import build_needs_context
+from coterie.actions.runner.jobs.contexts import JobAttempt, build_needs_context
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
 from coterie.features.state import request
 from coterie.features.state.database import StateDatabase
@@ -27,9 +27,9 @@ INTERVAL_S_MIN: Final = 1.0
 _CONTAINER_COMMAND: Final = f'#!/bin/sh\nexec {CONTAINER_PYTHON} -I -m {request.__name__} "$@"\n'
 
 
-def identify_job(job: RunningJob) -> str:
+def identify_job(attempt: JobAttempt) -> str:
     """A job whose needs gave it other results does other work, so it has another state."""
-    return hash_json([job.attempt.task, build_needs_context(job.attempt.needs)])
+    return hash_json([attempt.task, build_needs_context(attempt.needs)])
 
 
 async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> None:
@@ -39,6 +39,18 @@ async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> N
     interval_s = _read_interval(call, job)
     path = _read_path(call)
     _refuse_later_checkout(call, path)
+    directory = await restore_directory(call, job, keeper, path)
+    # Saving starts only now. After a failed restore, it would replace the state by an empty one.
+    saver = Saver(keeper, directory, call.processes, job)
+    listener = listen_to_job(call, request.SOCKET_VARIABLE, {"coterie": _CONTAINER_COMMAND})
+    await job.cleanup.enter_async_context(listener)
+    job.nursery.start_soon(saver.serve, listener)
+    if interval_s is not None:
+        job.last_look = LastLook(job.steps)
+        job.nursery.start_soon(saver.save_periodically, interval_s, job.last_look)
+
+
+async def restore_directory(call: ActionCall, job: RunningJob, keeper: Keeper, path: Path) -> StateDirectory:
     root = call.workspace.root
     names = path.relative_to(root).parts
     directory = StateDirectory(root, names, trio.from_thread.check_cancelled, is_shared=job.has_containers())
@@ -52,14 +64,7 @@ async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> N
     if outcome.warning:
         call.warn(outcome.warning)
     call.outputs["restored"] = str(outcome.is_new).lower()
-    # Saving starts only now. After a failed restore, it would replace the state by an empty one.
-    saver = Saver(keeper, directory, call.processes, job)
-    listener = listen_to_job(call, request.SOCKET_VARIABLE, {"coterie": _CONTAINER_COMMAND})
-    await job.cleanup.enter_async_context(listener)
-    job.nursery.start_soon(saver.serve, listener)
-    if interval_s is not None:
-        job.last_look = LastLook(job.steps)
-        job.nursery.start_soon(saver.save_periodically, interval_s, job.last_look)
+    return directory
 
 
 def _read_interval(call: ActionCall, job: RunningJob) -> float | None:

@@ -68,7 +68,7 @@ class AttemptKeeper:
                 write(
                     f"Waiting for {self._format_members(awaited)}, which may have the job's newest save. {_GONE_HINT}"
                 )
-            if len(doubtful) > 1 and not answers and not offers and self._has_saved():
+            if len(doubtful) > 1 and not answers and not offers and self.has_saved():
                 # This machine is probably cut off. If it started anew, its attempt would win when it returns.
                 deadline = trio.current_time() + HOLDERS_WAIT_S_MAX
             is_last_try = trio.current_time() >= deadline
@@ -108,10 +108,10 @@ class AttemptKeeper:
             return []
         workers = self._node.members.find_with_role("work", "admin")
         silent = [member for member in self._client.list_members() if member in workers and member not in answers]
-        may_have_only_copy = not offers and self._has_saved()
+        may_have_only_copy = not offers and self.has_saved()
         return silent if len(silent) > 1 or may_have_only_copy else []
 
-    def _has_saved(self) -> bool:
+    def has_saved(self) -> bool:
         runs = filter(None, (self._node.runs.get(slot.run) for slot in self._lineage))
         return any(self._node.runs.has_saved_state(run, self._slot.task) for run in runs)
 
@@ -144,7 +144,7 @@ class AttemptKeeper:
         if save is None:
             if missed:
                 warning = f"The job starts over. A save may be on {names}, but could not be fetched."
-            elif self._has_saved():
+            elif self.has_saved():
                 warning = "Earlier saves have expired, are lost, or were made with other results of the job's needs."
             return Outcome("The job starts without saved state.", warning, is_new=False)
         origin = f"save {save.number}"

@@ -1,9 +1,12 @@
 """Gives this machine's jobs the action, and makes the machine a holder for the others."""
 
+from dataclasses import replace
+
 from coterie.actions.runner.built_in.action import ActionCall
+from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.features.host import FeatureHost
-from coterie.features.state.action import identify_job, run_state_step
+from coterie.features.state.action import identify_job, restore_directory, run_state_step
 from coterie.features.state.attempt import AttemptKeeper
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
 from coterie.features.state.retention import StateRetention
@@ -21,11 +24,24 @@ def install(host: FeatureHost) -> None:
     retention = StateRetention(node, store, lambda used: inventory.limits(inventory.free_bytes() + used))
     upkeep = StateUpkeep(client, retention)
 
-    async def run_step(call: ActionCall, job: RunningJob) -> None:
-        attempt = job.attempt
-        slot = Slot(attempt.first_run or attempt.run, attempt.run, attempt.claimed_task, identify_job(job))
-        await run_state_step(call, job, AttemptKeeper(client, host.sign, slot, attempt.claim, call.trace))
+    def build_keeper(call: ActionCall, attempt: JobAttempt) -> AttemptKeeper:
+        slot = Slot(attempt.first_run or attempt.run, attempt.run, attempt.claimed_task, identify_job(attempt))
+        return AttemptKeeper(client, host.sign, slot, attempt.claim, call.trace)
 
+    async def run_step(call: ActionCall, job: RunningJob) -> None:
+        await run_state_step(call, job, build_keeper(call, job.attempt))
+
+    async def read_other(call: ActionCall, job: RunningJob, task: str, directory: str) -> None:
+        run = node.runs.get(job.attempt.run)
+        if run is not None and task in run.specs:
+            needs = node.runs.get_need_results(run, run.specs[task])
+            other = replace(job.attempt, task=task, claimed_task=task, needs=needs)
+            keeper = build_keeper(call, other)
+            if keeper.has_saved():  # otherwise, it could wait for offline members in vain
+                call = replace(call, write=job.write, warn=job.write)  # its own step has ended
+                await restore_directory(call, job, keeper, call.workspace.temp / directory)
+
+    host.extensions.state_readers.append(read_other)
     host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)
     host.extensions.actions[STATE_ACTION] = run_step
     host.extensions.stores.append(upkeep)

@@ -17,7 +17,7 @@ from coterie.features.state.snapshots import Snapshot
 
 
 async def run_locally(run_dir: Path, call: ActionCall, job: RunningJob) -> None:
-    database = StateDatabase(run_dir / "state" / f"{identify_job(job)}.db")
+    database = StateDatabase(run_dir / "state" / f"{identify_job(job.attempt)}.db")
 
     def free_after_success() -> None:
         if job.has_succeeded:

@@ -59,6 +59,8 @@ class RunningJob:
 
 FeatureAction = Callable[["ActionCall", RunningJob], Awaitable[None]]
 """Runs the step. Raises ActionFailed to fail it."""
+StateReader = Callable[["ActionCall", RunningJob, str, str], Awaitable[None]]
+"""Restores the last save of another task of the run, if any, to the named directory in RUNNER_TEMP."""
 FindFeatureAction = Callable[[str], FeatureAction | None]
 """Returns the implementation of an action, given its `owner/repository`."""
 
