@@ -257,6 +257,7 @@ def test_the_scrape_of_the_guide_survives_two_machines_and_repeats_only_its_fail
     assert max(Counter(int(time_s / 2) for time_s in site.times).values()) <= 2 * RATE + 6
     status = survivor.run_command("status", id_).stdout
     assert not re.search(r"^fetch \(batch .* success", status, re.MULTILINE), status
+    assert re.search(r"^fetch .*6 of 2000 items did not complete", status, re.MULTILINE), "a 429 is not the cause"
     for text in (status, format_run_report(survivor.client, run.document)):
         assert "1,994 of 2,000 done, 6 failed" in text
         assert f'fetch[502] "{urls[502]}": HTTPError' in text

@@ -195,7 +195,7 @@ def test_a_map_is_one_row_with_its_failed_items(daemon: DaemonProcess, chromium:
 steps:
   fetch: {type: map, items: [a, <i>b</i>], step: {type: shell, run: exit $COTERIE_ITEM_INDEX}}
 """)
-    run = daemon.run_command("submit", tmp_path / "map.yml", "--placement", "job").stdout.strip()
+    run = daemon.run_command("submit", tmp_path / "map.yml", "--placement", "job", "--care", "careful").stdout.strip()
     daemon.wait_until_finished(run, RUN_S_MAX)
     script = """
         const text = await page.getByRole("region", { name: "Maps" }).innerText();
