@@ -76,7 +76,9 @@ def _count_slots(member: MemberDocument, labels: Sequence[str]) -> int:
         (len(capacity["gpus"]), request.gpus),
     )
     fitting = min([member["slots"], *(int(total // needed) for total, needed in amounts if needed)])
-    return fitting if unlisted else fitting or member["slots"]  # its owner may have set a label such as gpu by hand
+    if not fitting and not unlisted:  # its owner has set a label such as gpu by hand
+        return member["slots"]
+    return fitting
 
 
 def _encode_returned(returned: Any) -> str:

@@ -73,7 +73,7 @@ def plan_distribution(
     check_distributable(spec, placement)
     caveats = list_caveats(spec, placement)
     full_spec = spec if placement == "run" else add_outputs_step(spec)
-    options = None if distribution is None else distribution.options
+    options = distribution.options if distribution else None
     if distribution is not None and placement == "job":
         limits = _plan_maps(full_spec, distribution)
         options = replace(distribution.options, maps=limits)

@@ -145,7 +145,9 @@ class JobAssignment:
     @property
     def outbox(self) -> Path:
         """The directory of the files that tasks return, which has the name of their artifact."""
-        owner = name_journal(self.step, self.batch) if self.role == "batch" else self.step or WORKFLOW_JOB_ID
+        owner = self.step or WORKFLOW_JOB_ID
+        if self.role == "batch":
+            owner = name_journal(self.step, self.batch)
         return self.temporary / STATE_DIR / name_files(owner)
 
     def build_spec(self) -> WorkflowSpec:

@@ -81,16 +81,17 @@ class File(os.PathLike[str]):
 
 def _require_own_path(context: ExecutionContext, path: Path) -> None:
     """Outside a job nothing is copied, so the results of items that share a path would all have the last content."""
-    steps = _list_users(context.execution_id, context.step_id.partition("[")[0], path)
-    steps.append(context.step_id)
-    if steps[0] != context.step_id:
-        problem = f"{steps[0]} also returns {path}"
+    owners = _get_owners(context.execution_id, path)
+    owner = owners.setdefault(context.step_id.partition("[")[0], context.step_id)
+    if owner != context.step_id:
+        problem = f"{owner} also returns {path}"
         raise ConfigurationFailure(f"{problem}: give each item its own path, as with tempfile.mkdtemp()", detail="")
 
 
 @lru_cache(maxsize=CHECKED_PATHS_MAX)
-def _list_users(execution: str, step: str, path: Path) -> list[str]:
-    return []
+def _get_owners(execution: str, path: Path) -> dict[str, str]:
+    """Return the first item of each map that has used a path."""
+    return {}
 
 
 def restore_file(
