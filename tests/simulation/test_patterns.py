@@ -48,6 +48,7 @@ class Team:
     def create(self, name: str, **attributes: bool) -> str:
         id_ = 100 + len(self.names)
         fixed = {"id": id_, "full_name": f"acme/{name}", "default_branch": "main", "updated_at": "2025-01-01T00:00:00Z"}
+        fixed["owner"] = {"id": 1, "login": "acme"}
         self.repositories[name], self.names[str(id_)] = {"private": True, "fork": False, **fixed, **attributes}, name
         return str(id_)
 
