@@ -120,11 +120,13 @@ def resolve(
     saving_attempts = _find_saving_attempts(record, authority) if excuses else set[int]()
     excused = 0
     forgiven = 0
+    releases = _index_releases(record, authority)
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
         done, is_final = best_done.get(attempt), attempt == ATTEMPT_MAX
-        released = done is None and (is_final or winner.cid in discarded or is_released(record, winner, authority))
-        if released and excuses and any(release.unfit for release in _list_releases(record, winner, authority)):
+        own_releases = releases.get((winner.cid, winner.author), ())
+        released = done is None and (is_final or winner.cid in discarded or bool(own_releases))
+        if released and excuses and any(release.unfit for release in own_releases):
             excused = min(excused + 1, ATTEMPTS_EXCUSED_MAX)
         if done is not None:
             if done.op.status != "failure" or failures >= retries or is_final:
@@ -202,15 +204,19 @@ def find_discarded_claims(record: TaskRecord, authority: "Authority") -> set[Cid
 
 def is_released(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> bool:
     """Return whether the author of a claim has released it."""
-    return bool(_list_releases(record, claim, authority))
-
-
-def _list_releases(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> list[Release]:
-    return [
-        release
+    return any(
+        release.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
         for header, release in record.releases.values()
-        if release.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
-    ]
+    )
+
+
+def _index_releases(record: TaskRecord, authority: "Authority") -> dict[tuple[Cid, PeerId], list[Release]]:
+    """Group the releases by claim and author, because a search for each of 1,000 attempts would stall the daemon."""
+    releases: dict[tuple[Cid, PeerId], list[Release]] = {}
+    for header, release in record.releases.values():
+        if authority.had_role(header, "work"):
+            releases.setdefault((release.claim, header.author), []).append(release)
+    return releases
 
 
 def build_digest_value(record: TaskRecord, task_state: TaskAttemptState | None) -> Value:

@@ -324,7 +324,7 @@ def test_the_releases_of_an_unfit_machine_do_not_count_in_new_runs(rules: int, a
         (RULES_V5, 2, {ATTEMPTS_LOST_MAX}, ATTEMPTS_LOST_MAX, None),
         (RULES_V5, 1, {5}, ATTEMPTS_LOST_MAX, "failure"),
         (RULES_V4, 2, {5}, ATTEMPTS_LOST_MAX, "failure"),
-        (RULES_V5, 2, range(0, ATTEMPT_MAX + 1, 10), ATTEMPT_MAX, "failure"),
+        pytest.param(RULES_V5, 2, range(0, ATTEMPT_MAX + 1, 10), ATTEMPT_MAX, "failure", marks=pytest.mark.slow),
     ],
 )
 def test_state_that_its_holder_saved_resets_the_lost_attempts(rules, author, saving, attempts, status) -> None:
