@@ -40,7 +40,7 @@ _Key = tuple[str, str]
 
 
 EARLY_MAX: Final = 4
-"""The first caches of a job count as large, so that they are published at once. Only compilers save many more."""
+"""The first caches of a step count as large, so that they are published immediately. Only compilers save more."""
 SMALL_MAX: Final = 8
 LARGE_MAX: Final = 16
 """The maximum numbers of small and large caches that a job stores individually. Other caches go into a pack.
@@ -75,8 +75,12 @@ class CacheService:
         self._pack = pack
         self._pack_lock = trio.Lock()
         self._large_count = 0
+        self._step_count = 0
         self._earlier_packs: dict[Cid, Mapping[Cache, FilePart]] = {}
         self._used: dict[Cache, FilePart] = {}
+
+    def begin_step(self) -> None:
+        self._step_count = 0
 
     async def finish(self) -> None:
         """Store the small caches. Raise UserError on failure.
@@ -188,8 +192,9 @@ class CacheService:
         try:
             size = os.path.getsize(file)  # noqa: ASYNC240  # stat on a local file is fast
             async with self._pack_lock:
-                is_large = size > SMALL_BYTES_MAX and self._large_count < LARGE_MAX
-                if not is_large and self._large_count >= EARLY_MAX and self._pack.has_capacity(size):
+                self._step_count += 1
+                is_large = size > SMALL_BYTES_MAX or self._step_count <= EARLY_MAX
+                if not (is_large and self._large_count < LARGE_MAX) and self._pack.has_capacity(size):
                     await trio.to_thread.run_sync(self._pack.add, self._build_cache(key), FilePart(file, 0, size))
                     return
                 self._large_count += 1

@@ -124,13 +124,15 @@ class ToolkitService:
             structlog.get_logger(__name__).warning("failed to store caches", job=self._job, reason=error.message)
 
     async def get_variables(self) -> Mapping[str, str]:
-        """Start the service if necessary, and return the variables through which actions find it.
+        """Start the service if necessary, and return the variables through which the next step's action finds it.
 
         Raise DiskFailed or JobStepFailed on failure.
         """
         async with self._start_lock:
             if not self._variables:
                 self._variables = await self._start()
+        if self._caches is not None:
+            self._caches.begin_step()
         return self._variables
 
     async def _start(self) -> Mapping[str, str]:
