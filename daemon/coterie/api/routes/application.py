@@ -48,6 +48,7 @@ from coterie.api.uploads import Uploads
 from coterie.cluster import views
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.interface import Daemon
+from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeepBody, KeptRunView
@@ -162,10 +163,15 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
         """List runs, newest first."""
         return views.RunsView(daemon.list_runs(limit))
 
+    job_views = JobViewCache()
+
     @routes.get("/v1/workflows/{run}", DASHBOARD, LINK, READER)
-    async def run(run: str) -> views.RunView:
-        """Return a run by its ID or a unique ID prefix."""
-        return daemon.run(run)
+    async def run(run: str, watching: bool = False) -> views.RunView:
+        """Return a run by its ID or a unique ID prefix.
+
+        With `watching`, a large run costs less, but the reasons of its waiting jobs can be a few seconds old.
+        """
+        return daemon.follow_run(run, job_views) if watching else daemon.run(run)
 
     @routes.get("/v1/workflows/{run}/steps", DASHBOARD, LINK, READER)
     async def steps(run: str, summaries: bool = False) -> views.RunStepsView:

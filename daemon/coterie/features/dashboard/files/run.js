@@ -30,7 +30,7 @@ const NARROW = matchMedia("(width < 48rem)");
 export function RunPage({ run: id, job: jobId }) {
   const path = `/v1/workflows/${encodeURIComponent(id)}`;
   const isRelevant = (change) => change.runs.some((run) => run.startsWith(id));
-  const { data, error } = useLiveQuery(path, isRelevant);
+  const { data, error } = useLiveQuery(IS_REMOTE ? path : `${path}?watching=true`, isRelevant);
   const { data: row } = useLiveQuery(`/v1/runs/${encodeURIComponent(id)}`, isRelevant);
   const { data: status } = useLiveQuery(IS_REMOTE ? null : "/v1/status", (change) => change.coterie);
   const getPeerName = usePeerNames(data);
