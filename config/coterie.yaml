@@ -185,6 +185,10 @@ isolation: auto
 # Directories inside a home directory that sandboxed steps can read. Directories in the daemon's PATH are always
 # readable, as are the toolchains of version managers, such as ~/.rustup and ~/.nvm. `coterie doctor` lists them.
 isolation_shows: []
+# Directories that jobs with the label `volume-NAME` find in $COTERIE_VOLUME_NAME, and that other sandboxed jobs
+# cannot see. `read` and `write` list repositories and machines. See docs/guides/volumes.md.
+#   models: {path: /srv/models, write: [ci-server], read: [github.com/acme/*]}
+volumes: null
 # Isolation of jobs from forks and Dependabot. To refuse such jobs, use `untrusted: false` in `policy`.
 # strict: the bwrap level, without your files, local networks or containers (needs slirp4netns and nftables). A
 #   machine that cannot provide this declines the jobs.

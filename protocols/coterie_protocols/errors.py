@@ -35,6 +35,10 @@ class UserError(Exception):
         if hint:
             self.add_note(hint)  # shown below the message in tracebacks
 
+    def describe(self) -> str:
+        """Return the message and the hint as one line."""
+        return "; ".join(filter(None, (self.message, self.hint)))
+
 
 class NotAllowed(UserError):
     """This peer's roles do not permit the request."""

@@ -53,6 +53,13 @@ async def run_in_virtual_time(function, *arguments):
     return result
 
 
+async def wait_until(condition) -> None:
+    """Poll in virtual time, because conditions span several machines and their restarts."""
+    with trio.fail_after(900):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.25)
+
+
 class StateTeam:
     def __init__(self, swarm: Swarm, directory: Path, monkeypatch, units: int) -> None:
         self.swarm = swarm
@@ -158,17 +165,12 @@ class StateTeam:
         plan = self.swarm.blob("founder")
         return await self.node.submit(Submit("a.yml", "push", plan, None, {}, 3.0, "job", "normal", 0, tasks, **fields))
 
-    async def wait_until(self, condition) -> None:
-        with trio.fail_after(900):
-            while not condition():  # noqa: ASYNC110
-                await trio.sleep(0.25)
-
     async def finish(self, run_id: str) -> str:
-        await self.wait_until(lambda: self.node.runs.has_ended(self.node.runs.get(run_id)))
+        await wait_until(lambda: self.node.runs.has_ended(self.node.runs.get(run_id)))
         return self.node.runs.get_status(self.node.runs.get(run_id))
 
     async def wait_for_saves(self, count: int) -> str:
         """Wait for more acknowledged saves, and return the machine that runs the job."""
         target = len(self.acknowledged) + count
-        await self.wait_until(lambda: len(self.acknowledged) >= target)
+        await wait_until(lambda: len(self.acknowledged) >= target)
         return self.swarm.journal.attempts[-1].machine

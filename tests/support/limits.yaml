@@ -27,6 +27,12 @@ Job state:
   coterie.features.state.snapshots:ENTRIES_MAX: Files, directories and links
   coterie.features.state.snapshots:LEVELS_MAX: Levels of directories
   coterie.features.state.saver:REQUESTS_PER_MINUTE_MAX: Calls of `coterie state save` in a minute, on average
+  coterie_protocols.scheduling.named_state.writer_queues:WAITING_WRITERS_MAX: Jobs that wait to write one named state
+  coterie.settings.volumes_setting:VOLUMES_MAX: Volumes of a machine
+
+Distributed maps and `coterie exec`:
+  coterie.engine.distributed.division:BATCHES_MAX: Batches of a map
+  coterie.engine.distributed.job_engine:PARALLEL_MAX: Items that a batch runs at the same time
 
 Jobs and steps:
   coterie.actions.sandbox.processes.split_overlays:COPIED_BYTES_MAX:

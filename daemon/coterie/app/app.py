@@ -15,6 +15,7 @@ import trio
 from coterie.actions.runner.containers.engine import Engine, NoEngine, SlowEngine
 from coterie.actions.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.actions.runner.jobs.job_runner import JobRunner
+from coterie.actions.runner.jobs.sandboxes import can_add_firewall
 from coterie.actions.sandbox.isolation.strict import StrictUnavailable
 from coterie.api.server import serve as serve_control
 from coterie.api.socket_file import ControlSocket
@@ -48,7 +49,7 @@ from coterie.system.disk import record_version
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.names import CONTAINERS_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, INTERNET_ONLY_LABEL
 
 log = structlog.get_logger(__name__)
 ENGINE_WAIT_S_MAX = 30.0
@@ -134,6 +135,8 @@ async def _run(
                 log.warning(warning, remedy=isolation_status.remedy)
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
+            if can_add_firewall(isolation, strict):
+                labels = (*labels, INTERNET_ONLY_LABEL)
             machine = MachineProfile(membership, isolation, labels, strict)
             components = build_components(settings, key, machine, store, blobs, jobs)
             await _open_resources(

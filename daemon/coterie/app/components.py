@@ -20,6 +20,7 @@ from coterie.app.peer_settings import (
 )
 from coterie.app.pending_join import store_invitation_contacts
 from coterie.app.snapshot_file import SnapshotFile
+from coterie.app.volume_access import VolumeAccess
 from coterie.cluster.runs.plan_reader import StoredPlans
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.engine.service.prometheus import EngineMetrics
@@ -66,6 +67,7 @@ class DaemonComponents:
     snapshot: SnapshotFile
     jobs: JobRunner
     source_chunks: StoredSourceChunks
+    volumes: VolumeAccess
     uploads: UploadProgress = field(default_factory=UploadProgress)
     downloads: dict[Cid, ActiveFetch] = field(default_factory=dict[Cid, ActiveFetch])
 
@@ -121,6 +123,8 @@ def build_components(
         settings.policy.limits.disk,
         replica.log.get_author_bytes,
     )
+    volumes = VolumeAccess(jobs.settings.volumes, peer, store, settings.name)
+    jobs.configure(replace(jobs.settings, find_unlisted=volumes.find_unlisted))
     return DaemonComponents(
         store,
         blobs,
@@ -136,6 +140,7 @@ def build_components(
         snapshot,
         jobs,
         StoredSourceChunks(blobs),
+        volumes,
     )
 
 

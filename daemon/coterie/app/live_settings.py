@@ -1,5 +1,6 @@
 """Applies changed settings to the scheduler, the runner and retention. Running jobs keep their original settings."""
 
+from dataclasses import replace
 from functools import partial
 
 import trio
@@ -45,7 +46,8 @@ def _apply_job_settings(
     machine = components.machine
     settings = apply_join_defaults(settings, machine.membership)
     job_settings = build_daemon_runner_settings(settings, machine.membership, audit_log)
-    components.jobs.configure(job_settings)
+    running = components.jobs.settings  # sandboxes hide the volumes as they were at the start
+    components.jobs.configure(replace(job_settings, volumes=running.volumes, find_unlisted=running.find_unlisted))
     components.logs.log_bytes_max = settings.log_bytes_max
     components.submitters.set_policy(machine.build_policy(settings))
     components.quotas.set_limit(settings.policy.limits.disk)
@@ -58,9 +60,11 @@ def _apply_job_settings(
 async def _announce_offer(components: DaemonComponents, settings: Settings) -> None:
     machine, limits, submitters = components.machine, settings.policy.limits, components.submitters
     own_labels, images = machine.list_labels(settings), components.jobs.job_images
+    volumes = components.volumes
 
     async def announce() -> None:
-        labels = own_labels.union(images.offered_labels[: max(0, LABELS_MAX - len(own_labels))])
+        added = [*sorted(volumes.labels), *images.offered_labels]
+        labels = own_labels.union(added[: max(0, LABELS_MAX - len(own_labels))])
         if components.jobs.engines.is_lost:
             labels -= {CONTAINERS_LABEL}
         slots = machine.count_slots(settings)
@@ -70,12 +74,18 @@ async def _announce_offer(components: DaemonComponents, settings: Settings) -> N
         async for _ in changes:
             await announce()
 
-    with images.changes.watch() as image_changes, components.jobs.engines.changes.watch() as engine_changes:
+    with (
+        images.changes.watch() as image_changes,
+        components.jobs.engines.changes.watch() as engine_changes,
+        volumes.changes.watch() as volume_changes,
+    ):
         await announce()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(submitters.resolve_all, components.peer)
             nursery.start_soon(announce_after, image_changes)
             nursery.start_soon(announce_after, engine_changes)
+            nursery.start_soon(announce_after, volume_changes)
+            nursery.start_soon(volumes.watch)
 
 
 def subscribe_retention(reloader: SettingsReloader, components: DaemonComponents, collector: BlobCollector) -> None:

@@ -7,12 +7,13 @@ from typing import Final
 import structlog
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
+from coterie.actions.runner.jobs.volumes import check_volumes
 from coterie.actions.sandbox.isolation.isolation import Isolation
 from coterie.actions.sandbox.isolation.strict import StrictUnavailable
 from coterie.actions.sandbox.processes.client import STEP_NICENESS
 from coterie.app.init_and_join import MembershipRecord
 from coterie.app.machine_monitor import measure_machine
-from coterie.app.runner_settings import build_runner_settings, build_strict_settings
+from coterie.app.runner_settings import build_runner_settings, build_strict_settings, list_volumes
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.retention.eviction import RetentionLimits
 from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
@@ -99,6 +100,9 @@ class MachineProfile:
 def build_daemon_runner_settings(
     settings: Settings, membership: MembershipRecord, audit_log: JobAuditLog
 ) -> RunnerSettings:
+    check_volumes(
+        list_volumes(settings), settings.data_dir, filter(None, (settings.network_key, settings.github.app_key))
+    )
     return replace(
         build_runner_settings(settings),
         strict=build_strict_settings(settings),

@@ -15,6 +15,7 @@ from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR
 from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.jobs.tool_cache import list_tool_caches
+from coterie.actions.runner.jobs.volumes import Volume, check_volumes
 from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.actions.sandbox.isolation.job_processes import Grace
 from coterie.actions.sandbox.isolation.probe import find_isolation
@@ -45,6 +46,7 @@ The remainder is the time to wait after SIGTERM. GitHub's runner waits 7.5 s and
 def build_runner_settings(settings: "CoreSettings") -> RunnerSettings:
     """Build the settings that the daemon and local runs share. It may read only settings marked `LOCAL_RUNS`."""
     interrupt_s = INTERRUPT_SHARE * settings.grace_s
+    volumes = list_volumes(settings)
     return RunnerSettings(
         name=settings.name,
         env=filter_environment(os.environ, settings.job_env),
@@ -65,7 +67,7 @@ def build_runner_settings(settings: "CoreSettings") -> RunnerSettings:
         ),
         isolation=IsolationSettings(
             level=settings.isolation,
-            hidden=(settings.data_dir, settings.socket.parent),
+            hidden=(settings.data_dir, settings.socket.parent, *(volume.path for volume in volumes)),
             shown=(*settings.isolation_shows, *filter(None, (settings.github.runner_dir,))),
             network=settings.job_network,
             tool_caches=list_tool_caches(settings.job_tool_cache, settings.data_dir, os.environ),
@@ -81,7 +83,15 @@ def build_runner_settings(settings: "CoreSettings") -> RunnerSettings:
         containers=settings.container_engine,
         job_image_dir=settings.data_dir / JOB_IMAGES_DIR,
         uses_registry_logins=settings.container_credentials,
+        volumes=volumes,
     )
+
+
+def list_volumes(settings: "CoreSettings") -> tuple[Volume, ...]:
+    """Raise UserError if one would expose what is private."""
+    volumes = tuple(Volume(name, item.path.resolve(), item.read, item.write) for name, item in settings.volumes.items())
+    check_volumes(volumes, settings.data_dir, [settings.socket])
+    return volumes
 
 
 def build_strict_settings(settings: "Settings") -> StrictSettings | None:

@@ -49,7 +49,7 @@ class ExecutionContext:
     is the same for every attempt. `inputs` and `variables` are those of the execution.
 
     `source_dir` is the submitted source tree and `work_dir` is the execution's working directory; either may be None.
-    `item` and `index` are set only in the children of a map step.
+    `item` and `index` are set only in the children of a map step. `state_dir` has the task's named `state`.
     """
 
     workflow_id: str
@@ -67,6 +67,7 @@ class ExecutionContext:
     source_dir: Path | None = None
     work_dir: Path | None = None
     progress: Callable[[str], None] = field(default=_ignore_progress, compare=False, repr=False)
+    state_dir: Path | None = None
 
     def heartbeat(self, text: str = "") -> None:
         """Send a heartbeat, optionally with a progress message. Resets `heartbeat_timeout`. Thread-safe."""

@@ -1,6 +1,7 @@
 """The explicit Python API for defining workflows: `Task` and `Workflow`. See decorators.py for the decorator API."""
 
 import os
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict
@@ -13,6 +14,7 @@ from coterie.engine.functions.values import Leaf, encode_value, make_portable
 from coterie.engine.model import PRIORITY_NORMAL, InputSpec, Json, Merge, StepSpec, WorkflowSpec
 from coterie.engine.retry import NO_RETRY, RetryConfig
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 
 Requirements = Sequence[str] | str | os.PathLike[str]
 
@@ -33,6 +35,8 @@ class TaskOptions:
 
     `rate`, such as "10/s" or "100/15m", limits how often the task starts, including retries. In a distributed run,
     `runs_on` has the labels that its machine needs, and `batch_size` is the number of a map's items in each job.
+
+    `state` names a directory that passes to the next run. The task finds it in `current_context().state_dir`.
     """
 
     timeout: float | None = None
@@ -50,6 +54,7 @@ class TaskOptions:
     rate: str | None = None
     batch_size: int | None = None
     runs_on: str | Sequence[str] = ()
+    state: str | None = None
 
     def retry_config(self) -> RetryConfig:
         """Return the retry policy from `retry` or `max_retries`. Raise UserError if both are set or one is invalid."""
@@ -67,7 +72,7 @@ class TaskOptions:
 
 
 def parse_distribution_options(options: TaskOptions) -> dict[str, Any]:
-    """Return the fields of a StepSpec for `rate`, `batch_size` and `runs_on`. Raise UserError if one is invalid."""
+    """Return the fields of a StepSpec from `rate` to `state`. Raise UserError if one is invalid."""
     parsed: dict[str, Any] = {}
     if options.rate is not None:
         from coterie.formats.quantities import parse_rate  # slow to import
@@ -85,6 +90,10 @@ def parse_distribution_options(options: TaskOptions) -> dict[str, Any]:
         if not all(isinstance(label, str) and label for label in labels):
             raise UserError(f"runs_on must be a list of labels, got {options.runs_on!r}", 'write runs_on=["gpu"]')
         parsed["runs_on"] = tuple(labels)
+    if options.state is not None:
+        if not isinstance(options.state, str) or not re.fullmatch(STATE_NAME_PATTERN, options.state):
+            raise UserError(f"{options.state!r} is not a valid name for a state", STATE_NAME_RULE)
+        parsed["state"] = options.state
     return parsed
 
 
@@ -321,3 +330,4 @@ class TaskOptionTypes(TypedDict, total=False):
     rate: str | None
     batch_size: int | None
     runs_on: str | Sequence[str]
+    state: str | None

@@ -60,7 +60,7 @@ class StepSpec:
     the branch that each must have chosen. `if_` is a condition expression. A lower `priority` runs first. `resources`
     are held while the step runs: cpu in cores, memory and disk in bytes, others in the engine's units. Steps that share
     a `key` run one at a time. With `tolerated`, a failure counts as completed. `compensate` undoes the step if the
-    execution fails later. `rate` is in starts per second; see `TaskOptions` for it, `batch_size` and `runs_on`.
+    execution fails later. `rate` is in starts per second; see `TaskOptions` for it and the fields after it.
     `line` and `column` are the source position, or 0.
     """
 
@@ -87,6 +87,7 @@ class StepSpec:
     rate: float = 0.0
     batch_size: int = 0
     runs_on: tuple[str, ...] = ()
+    state: str = ""
 
 
 @dataclass(frozen=True, slots=True)

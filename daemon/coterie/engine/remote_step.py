@@ -62,7 +62,7 @@ def main() -> int:
 
 
 def _describe(error: BaseException) -> str:
-    return "; ".join(filter(None, (error.message, error.hint))) if isinstance(error, UserError) else str(error)
+    return error.describe() if isinstance(error, UserError) else str(error)
 
 
 def _print_cause(text: str) -> None:

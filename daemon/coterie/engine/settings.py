@@ -36,3 +36,6 @@ class EngineSettings:
     work_dir: Path | None = None
     niceness: int = 0
     python: Path | None = None
+    state_root: Path | None = None
+    """The directory of named states. By default, it is that of the user's local runs."""
+    refuses_state: bool = False

@@ -45,6 +45,7 @@ from coterie.settings.settings_fields import (
     SocketPath,
     VariablePatterns,
 )
+from coterie.settings.volumes_setting import VolumesSetting
 from coterie.system.locations import (
     get_default_data_dir,
     get_default_socket,
@@ -257,6 +258,10 @@ class CoreSettings(SettingsModel, defer_build=True):
     isolation_shows: Annotated[Directories, LOCAL_RUNS] = ()
     """Directories inside a home directory that sandboxed steps can read. Directories in the daemon's PATH are always
     readable, as are the toolchains of version managers, such as ~/.rustup and ~/.nvm. `coterie doctor` lists them."""
+    volumes: Annotated[VolumesSetting, LOCAL_RUNS] = Field(default_factory=dict)
+    """Directories that jobs with the label `volume-NAME` find in $COTERIE_VOLUME_NAME, and that other sandboxed jobs
+    cannot see. `read` and `write` list repositories and machines. See docs/guides/volumes.md.
+      models: {path: /srv/models, write: [ci-server], read: [github.com/acme/*]}"""
     untrusted_isolation: Literal["strict", "standard"] = "strict"
     """Isolation of jobs from forks and Dependabot. To refuse such jobs, use `untrusted: false` in `policy`.
     strict: the bwrap level, without your files, local networks or containers (needs slirp4netns and nftables). A

@@ -44,7 +44,7 @@ def _validate_name(text: str) -> str:
     return text
 
 
-def _coerce_to_list(value: object) -> object:
+def coerce_to_list(value: object) -> object:
     if not isinstance(value, str | list | tuple | None):
         raise ValueError("must be a list of names")
     return [value] if isinstance(value, str) else cast("object", value)
@@ -62,7 +62,7 @@ def _require_nonempty(names: tuple[str, ...] | None) -> tuple[str, ...] | None:
 
 
 Name = Annotated[str, AfterValidator(_validate_name)]
-Names = Annotated[tuple[Name, ...] | None, BeforeValidator(_coerce_to_list), AfterValidator(_require_nonempty)]
+Names = Annotated[tuple[Name, ...] | None, BeforeValidator(coerce_to_list), AfterValidator(_require_nonempty)]
 
 
 class LimitsConfig(BaseModel):
@@ -96,7 +96,7 @@ class PolicyConfig(BaseModel):
     network: Annotated[Literal["any", "none"], BeforeValidator(_parse_network)] = "any"
     shells: bool = True
     untrusted: bool = True
-    allow: Annotated[tuple[Name, ...], BeforeValidator(_coerce_to_list)] = Field(default=(), max_length=ALLOWED_MAX)
+    allow: Annotated[tuple[Name, ...], BeforeValidator(coerce_to_list)] = Field(default=(), max_length=ALLOWED_MAX)
     limits: LimitsConfig = LimitsConfig()
 
     @field_validator("repositories", "refs", "actions", "labels", "events", "tags", "allow")
@@ -129,7 +129,7 @@ class PolicyConfig(BaseModel):
         return Policy(**self.model_dump(exclude=LOCAL_KEYS))
 
 
-def _normalize_repository(text: str) -> str:
+def normalize_repository(text: str) -> str:
     """Lowercase a repository name, as most hosts do. A repository without a remote is named after its directory."""
     host, slash, _ = text.partition("/")
     if "://" in text or "@" in text or (slash and not _HOST.fullmatch(host)):
@@ -176,7 +176,7 @@ def _normalize_allow_entry(text: str) -> str:
 
 
 _NORMALIZERS: Final[Mapping[str, Callable[[str], str]]] = {
-    "repositories": _normalize_repository,
+    "repositories": normalize_repository,
     "refs": _validate_ref,
     "actions": _normalize_action,
     "labels": str.lower,

@@ -247,6 +247,7 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
         "environment": task.environment,
         "unprotected": list(task.unprotected),
         "name": task.name,
+        "state": task.state,
         "group": _group_to_value(task.group) if task.group else None,
     }
 

@@ -84,6 +84,8 @@ class TaskSpec:
     environment: str = ""
     unprotected: tuple[str, ...] = ()
     name: str = ""
+    state: str = ""
+    """The name of the job's state, if it passes to the next run."""
 
     @property
     def requested_labels(self) -> tuple[str, ...]:

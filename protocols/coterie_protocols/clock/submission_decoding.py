@@ -130,6 +130,7 @@ def _parse_task(fields: Fields, defaults: TaskSpec) -> TaskSpec:
         environment=_parse_name(fields.raw("environment")) if fields.has("environment") else defaults.environment,
         unprotected=_parse_names(fields.raw("unprotected")) if fields.has("unprotected") else defaults.unprotected,
         name=_parse_name(fields.raw("name")) if fields.has("name") else defaults.name,
+        state=_parse_name(fields.raw("state")) if fields.has("state") else defaults.state,
     )
 
 

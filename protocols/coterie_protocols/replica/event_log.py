@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.decisions import Confirmation, Decision
 from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.clock.op_limits import batch_ops
 from coterie_protocols.clock.ops import AdminOp, Note, Op, Register, Unregister
@@ -120,7 +121,7 @@ class EventLog:
             reaction.joined.append(event.header.author)
         reaction.touched |= self._apply(event)
         self._state.unload_ended()
-        if any(isinstance(op, Register | Unregister | AdminOp | Observe | Note) for op in event.ops):
+        if any(map(_changes_shared_view, event.ops)):
             reaction.effects.append(ViewChanged(None))
 
     def _apply(self, event: Event) -> set[Touched]:
@@ -157,3 +158,9 @@ class HeadMerger:
     def deadline(self) -> float:
         """Return the time at which the heads are due to be merged, or infinity if there are few enough."""
         return float("inf") if self._since is None else self._since + HEAD_MERGE_DELAY_S
+
+
+def _changes_shared_view(op: Op) -> bool:
+    if isinstance(op, Decision):
+        return isinstance(op.value, Confirmation)
+    return isinstance(op, Register | Unregister | AdminOp | Observe | Note)

@@ -37,6 +37,7 @@ from coterie_protocols.scheduling.authority.permissions import may_change
 from coterie_protocols.scheduling.authority.vouching import may_vouch
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.finality.chains import OutdatedTransition
+from coterie_protocols.scheduling.named_state.addresses import STATE_TOPIC_PREFIX, may_write_state
 from coterie_protocols.scheduling.notes import SIGN_OUTS_TOPIC_PREFIX, is_pause_note
 from coterie_protocols.scheduling.runs.reruns import get_reused_results
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
@@ -297,6 +298,9 @@ def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable
     is_allowed = state.authority.has_role(me, role)
     if isinstance(op, Note) and op.topic.startswith(SIGN_OUTS_TOPIC_PREFIX):
         role, is_allowed = "vouch", may_vouch(me, state.authority)
+    if isinstance(op, Observe) and any(item.topic.startswith(STATE_TOPIC_PREFIX) for item in op.transitions):
+        role = "work"
+        is_allowed = all(may_write_state(me, item.topic, state.authority) for item in op.transitions)
     if not is_allowed:
         raise NotAllowed(f"this machine does not have the {role} role", MISSING_ROLE_HINT)
     if isinstance(op, Cancel) and state.run(op.run) is None:

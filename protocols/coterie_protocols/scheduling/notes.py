@@ -16,6 +16,7 @@ from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.named_state.addresses import STATE_TOPIC_PREFIX, list_writing_roles
 from coterie_protocols.scheduling.repositories import DISCOVERY_TOPIC_PREFIXES, DISPATCH_TOPIC, is_record_topic
 from coterie_protocols.scheduling.repositories import TOPIC_PREFIX as REPOSITORY_TOPIC_PREFIX
 
@@ -178,6 +179,8 @@ def is_note_authorized(header: Header, topic: str, key: str, text: str, authorit
         return is_own_key and authority.had_role(header, "work")
     if topic.startswith(SIGN_OUTS_TOPIC_PREFIX):  # no other member can undo a sign-out
         return key == header.author and any(authority.had_role(header, role) for role in ("admin", "vouch"))
+    if topic.startswith(STATE_TOPIC_PREFIX):
+        return any(authority.had_role(header, role) for role in list_writing_roles(header.author, topic))
     if not authority.had_role(header, "submit"):
         return False
     if topic == OIDC_TOPIC and key != OIDC_ISSUER_KEY and not is_own_key:

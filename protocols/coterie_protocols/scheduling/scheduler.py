@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
-from coterie_protocols.clock.ops import Op, Release, RunId
+from coterie_protocols.clock.ops import Cancel, Op, Release, RunId
 from coterie_protocols.effects import Effect, StartTask, StopCause
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -30,6 +30,7 @@ from coterie_protocols.scheduling.claims.workers import WorkerTaskQueues
 from coterie_protocols.scheduling.concurrency.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON, ConfirmationGate
 from coterie_protocols.scheduling.finality.quorum import Quorum
+from coterie_protocols.scheduling.named_state.writer_queues import WriterQueues
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits, SchedulerSettings
 from coterie_protocols.scheduling.state import State, Touched
@@ -62,6 +63,8 @@ class Scheduler:
     claimer: Claimer = field(init=False)
     killed_during: set[Cid] = field(default_factory=set[Cid])
     """The claims whose tasks were running when the previous daemon was killed, and that have not been reported yet."""
+    _waiting_writers: dict[TaskKey, str] = field(default_factory=dict[TaskKey, str])
+    """The tasks in the queue of a named state, each with the reason why it waits, if it does."""
 
     def __post_init__(self) -> None:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
@@ -95,17 +98,41 @@ class Scheduler:
         effects: list[Effect] = []
         gated = [(id, None) for id in self.confirmations.advance(now)]
         affected = self._find_affected_tasks([*touched, *gated, *self.conditions.pop_retries(now)], effects)
-        if not affected:
+        if not affected and not self._has_lost_writer():
             return [], effects
         for run in {run.id: run for run, _ in affected.values()}.values():
             self.confirmations.watch(run, now)
         groups = sorted({name for run, _ in affected.values() for name in run.groups})
         for run in self.group_watcher.find_affected_runs(groups):
             affected |= {(run.id, task): (run, task) for task in run.specs}
-        ops: list[Op] = [*self.group_watcher.build_cancels(groups)]
+        ops: list[Op] = [*self.group_watcher.build_cancels(groups), *self._update_writer_queues(affected)]
         for run, task in affected.values():
             self._consider(run, task, now, ops, effects)
         return ops, effects
+
+    def _has_lost_writer(self) -> bool:
+        """Return whether a queued task no longer exists, which no affected task shows."""
+        return any(self._find_run_with(key) is None for key in self._waiting_writers)
+
+    def _find_run_with(self, key: TaskKey) -> Run | None:
+        run = self.state.run(key[0])
+        return run if run is not None and key[1] in run.specs else None
+
+    def _update_writer_queues(self, affected: dict[TaskKey, tuple[Run, str]]) -> list[Cancel]:
+        """Add the writers that start or stop waiting to `affected`, and return the cancels for full queues."""
+        if not any(run.specs[task].state for run, task in affected.values()) and not self._has_lost_writer():
+            return []
+        queues = WriterQueues(self.state)
+        for key, reason in queues.reasons.items():
+            run = self._find_run_with(key)
+            if run is not None and bool(reason) != bool(self._waiting_writers.get(key)):
+                affected[key] = run, key[1]
+        self._waiting_writers = queues.reasons
+        return queues.build_cancels(self.me)
+
+    def get_writer_wait(self, key: TaskKey) -> str:
+        """Return why a ready task waits for another writer of its named state, or ""."""
+        return self._waiting_writers.get(key, "")
 
     def _find_affected_tasks(self, touched: Iterable[Touched], effects: list[Effect]) -> dict[TaskKey, tuple[Run, str]]:
         affected: dict[TaskKey, tuple[Run, str]] = {}
@@ -167,7 +194,7 @@ class Scheduler:
         claim = view.state.claim if view.state.phase == "claimed" else None
         wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
         if not wait_reason and view.status is None and (view.ready or claim is not None):
-            wait_reason = self._get_wait_for_voters(run, task)
+            wait_reason = self._get_wait_for_voters(run, task) or self.get_writer_wait(key)
         if view.ready and self.conditions.evaluate(run, task, now, effects):
             self._close(key)
         elif view.status is not None:

@@ -555,6 +555,15 @@ class State:
         assert run.submission is not None, "a known run has a submission"
         return self._permissions.get_registrar(run.submission.header, run.submission.op, self.authority)
 
+    def get_owners_event(self, run: Run) -> Header:
+        """Return the event that registered a run's workflow, or else the one that submitted the run."""
+        assert run.submission is not None, "a known run has a submission"
+        header = run.submission.header
+        key = run.submission.op.trigger_key
+        if key is None or self.get_registrar(run) is None:
+            return header
+        return self._registrations.find_last_register(key.workflow, header.lamport, self.authority) or header
+
     def get_run_for_trigger(self, trigger_key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
         return self._triggers.get_winner(trigger_key, self.authority)

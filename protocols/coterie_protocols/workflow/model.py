@@ -213,6 +213,8 @@ class PlannedJob:
     environment_url: str | None = None
     """A template, which is evaluated when the job ends."""
     is_deployment: bool = True
+    state: str = ""
+    """The evaluated name of its state, if that has one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,6 +53,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "unfinished",
         "local",  # runs of `coterie workflow run`
         "local-settings.json",
+        "local-state",
         "generated-code.bin",  # written by 0.3.0, and no longer read
         "local-work",
         "blobs/incoming",

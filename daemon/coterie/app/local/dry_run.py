@@ -67,7 +67,9 @@ class DryRun(WorkflowRun):
     def __init__(self, prepared: PreparedRun, run: SavedRun) -> None:
         jobs = JobRunner(run.directory, RunnerSettings(jobs_max=1))
         self.request, self.settings = run.request, load_standalone_settings()
-        self.labels = LocalLabels(run.request.labels, self.settings.containers, run.request.as_act)
+        self.labels = LocalLabels(
+            run.request.labels, self.settings.containers, run.request.as_act, self.settings.volumes
+        )
         work = replace(build_run_work(prepared, run, None, self.labels), competes=self._is_certain)
         super().__init__(work, jobs, _NullObserver())
         self._pending: set[str] = set()

@@ -82,7 +82,7 @@ def execute_local_run(
     source tree. Raise DiskFailed on a disk error, and KeyboardInterrupt if the run was killed.
     """
     settings = _build_settings(prepared, run, jobs_max or count_cpus())
-    labels = LocalLabels(run.request.labels, settings.containers, run.request.as_act)
+    labels = LocalLabels(run.request.labels, settings.containers, run.request.as_act, settings.volumes)
     probe_cache = ProbeCache(prepared.state_dir / "isolation-trial")
     with lock_work_dir(prepared.state_dir / "local-work") as work:
         # `state_dir` is also the data directory of the user's daemon, whose images have a different size limit.

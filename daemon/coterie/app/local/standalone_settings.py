@@ -14,6 +14,7 @@ from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.jobs.tool_cache import list_tool_caches
+from coterie.actions.runner.jobs.volumes import Volume
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from coterie.settings.job_defaults import (
     ACTION_URL,
@@ -32,13 +33,13 @@ from coterie.system.locations import (
     list_default_config_files,
 )
 from coterie.system.machine import count_cpus, get_architecture, get_default_labels, parse_label_architecture
-from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, INTERNET_ONLY_LABEL, OFFLINE_LABEL
 from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.runner_labels import is_firewall_label, resolve_provider_label
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.planning.run_options import is_other_platform
 
-_JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_", "SKIP_")
+_JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_", "SKIP_", "VOLUMES")
 _VARIABLES: Final = (CONFIG_VARIABLE, *(f"{ENVIRONMENT_PREFIX}{name}" for name in _JOB_SETTING_PREFIXES))
 
 
@@ -100,9 +101,11 @@ class LocalLabels:
     one of the extra labels.
     """
 
-    def __init__(self, extra: Iterable[str], containers: EngineChoice, as_act: bool = False) -> None:
+    def __init__(
+        self, extra: Iterable[str], containers: EngineChoice, as_act: bool = False, volumes: Iterable[Volume] = ()
+    ) -> None:
         self.as_act = as_act
-        self.own = get_default_labels()
+        self.own = (*get_default_labels(), *(volume.label for volume in volumes))
         self.sandbox_labels: tuple[str, ...] = (OFFLINE_LABEL,)
         """The labels that the sandbox provides. Until it has been probed, the strongest one is assumed."""
         self.extra = tuple(label.lower() for label in extra)
@@ -142,6 +145,8 @@ class LocalLabels:
             return ""
         if CONTAINERS_LABEL in missing:
             return f"the job needs a container engine, but none is available {self._engine[1]}"
+        if INTERNET_ONLY_LABEL in missing:
+            return f"only a daemon can enforce the label {INTERNET_ONLY_LABEL}; submit the workflow instead"
         if firewall := next(filter(is_firewall_label, missing), None):
             option = f"-P {firewall}=-self-hosted" if self.as_act else f"--label {firewall}"
             return (
@@ -192,4 +197,4 @@ class LocalLabels:
 
 def _is_essential(label: str) -> bool:
     """Return whether a label is a requirement that no other label of the job can stand in for."""
-    return label == CONTAINERS_LABEL or is_firewall_label(label)
+    return label in (CONTAINERS_LABEL, INTERNET_ONLY_LABEL) or is_firewall_label(label)

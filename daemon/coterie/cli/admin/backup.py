@@ -1,11 +1,15 @@
 """`coterie backup` and `coterie restore`."""
 
 from pathlib import Path
+from typing import Final
 
 import click
 
 from coterie.cli.options import json_option
 from coterie.cli.render.output import colorize, print_json, print_message
+from coterie_protocols.errors import UserError
+
+FETCH_S_MAX: Final = 7200.0
 
 data_dir_option = click.option(
     "--data-dir",
@@ -37,6 +41,8 @@ def backup(as_json: bool, data_dir: Path | None, without_files: bool, archive: P
     directory = data_dir or load_settings().data_dir
     if data_dir is None:
         require_user_daemon(directory)
+    if data_dir is None and not without_files:
+        _fetch_named_states(load_settings().socket)
     manifest = write_backup(directory, settings, archive, not without_files, format_rfc3339(unix_ms()))
     size = archive.stat().st_size
     if as_json:
@@ -45,6 +51,19 @@ def backup(as_json: bool, data_dir: Path | None, without_files: bool, archive: P
     print(archive)
     print_message(f"{colorize('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, {size / 1024**2:.1f} MiB")
     print_message("store the archive securely: it contains this machine's key and secrets")
+
+
+def _fetch_named_states(socket: Path) -> None:
+    """Only two machines need to have a state, and this one may not be among them."""
+    from coterie.client.calls.client import Client
+    from coterie.client.calls.connection import OptionalRoute
+
+    try:
+        with OptionalRoute():
+            for state, problem in Client(socket).post("/v1/states/fetch", timeout_s=FETCH_S_MAX)["problems"].items():
+                print_message(f"warning: the backup lacks a version of the state {state}: {problem}")
+    except UserError as error:
+        print_message(f"the backup has only the named states that are on this machine: {error.message}")
 
 
 @click.command("restore", epilog="Example:  sudo coterie restore office.tar.gz && sudo coterie service install")

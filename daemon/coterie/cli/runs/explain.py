@@ -14,7 +14,8 @@ from coterie.cli.render.run_context import format_breakage, format_request, sele
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.runs.status import fetch_row, format_attempts, has_superseded_attempts
 from coterie.cli.runs.targets import find_job, find_run_to_explain, is_execution
-from coterie.client.calls.client import Document
+from coterie.client.calls.client import Client, Document
+from coterie.client.calls.connection import OptionalRoute
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 from coterie.formats.short_names import hide_placeholder
@@ -54,6 +55,7 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         if row is not None:  # the daemon has fetched the plan for the row, and the authority depends on it
             target = client.run(target["run"])
         document = {**explain_run(target, client.members(), step), **select_context(row)}
+        _add_state_waits(client, target["run"], document["steps"])
         context = [*format_request(target, row), *format_breakage(row)]
     if as_json:
         print_json(document)
@@ -67,6 +69,17 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
             print_text(wrap_to_terminal(f"authority: {flatten_line(str(authority))}", 2))
         for warning in cast(list[str], document.get("warnings", [])):
             print_text(f"{colorize('warning:', 'yellow')} {wrap_to_terminal(flatten_line(warning), 2)}")
+
+
+def _add_state_waits(client: Client, run: str, steps: Sequence[Document]) -> None:
+    """A job that waits for its named state is running, so the run's view does not have the reason."""
+    running = {step["step"]: step for step in steps if step["state"] == "running"}
+    if not running:
+        return
+    with OptionalRoute():
+        for job, problem in client.get("/v1/states/waits", run=run)["problems"].items():
+            if job in running:
+                running[job]["why"] += f"\n{problem}"
 
 
 def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:

@@ -144,6 +144,16 @@ class Connection:
         """Like `get`."""
         return self._call("DELETE", add_query(path, query))
 
+    def post_stream(self, path: str, chunks: Iterable[bytes], timeout_s: float, query: Mapping[str, object]) -> Any:
+        """Like `post`, with a body of any size."""
+        return self._call(
+            "POST", add_query(path, query), chunks, {"Content-Type": "application/octet-stream"}, timeout_s
+        )
+
+    def get_stream(self, path: str, timeout_s: float, query: Mapping[str, object]) -> Generator[bytes]:
+        """Like `get`, for a response of any size."""
+        return self._stream(add_query(path, query), timeout_s)
+
     def open_tunnel(self, target: str) -> tuple[socket.socket, str]:
         """Send a CONNECT request, and return a socket that leads to its target. The caller closes it.
 

@@ -1,7 +1,8 @@
 """The stream service through which members compare their files and offer copies. See SPEC.md section 10."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
+from hashlib import sha256
 from math import inf
 from typing import Annotated, Final, Literal
 
@@ -198,3 +199,19 @@ async def _read(stream: trio.abc.ReceiveStream, receive: Callable[[bytes], None]
             raise BadMessage("repair: the message is too long")
         limit.deadline = trio.current_time() + ANSWER_S_MAX
         receive(bytes(data))
+
+
+def rank_holders(
+    replica: ReplicaQueries,
+    members: Iterable[PeerId],
+    key: str,
+    preferred: Container[PeerId] = (),
+    submitters: Container[PeerId] = (),
+) -> list[PeerId]:
+    """Return the members that take a job's copy, the best first. A submitter may be a laptop that leaves soon."""
+
+    def rank(peer: PeerId) -> tuple[bool, bool, bool, bytes]:
+        is_server = replica.members.may(peer, "server")
+        return peer in preferred, is_server, peer not in submitters, sha256(f"{peer}{key}".encode()).digest()
+
+    return sorted((peer for peer in members if accepts_copies(replica, peer)), key=rank, reverse=True)

@@ -17,6 +17,7 @@ from coterie.cluster.diagnosis.scheduling import format_limits
 from coterie.cluster.repository_lookup import find_repository, mark_dependabot_commit
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.large_inputs import attach_large_inputs
+from coterie.cluster.runs.release_needs import attach_images, declare_state
 from coterie.cluster.runs.splitter import Splitter
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -29,12 +30,10 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.scheduling.authority.approval import split_approvers
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
-from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
-from coterie_protocols.sync.messages import DISK, IMAGES_VERSION, PACKED_TREES_VERSION, QUEUED, STATE_VERSION
+from coterie_protocols.sync.messages import DISK, PACKED_TREES_VERSION, QUEUED
 from coterie_protocols.workflow.authority.environment_rules import Rules
 from coterie_protocols.workflow.authority.environments import (
     build_gates,
@@ -58,10 +57,8 @@ from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.planning.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.planning.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_inputs
-from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.planning.run_options import check_matrix, is_other_platform, select_jobs
-from coterie_protocols.workflow.planning.state_jobs import mentions_state
 from coterie_protocols.workflow.planning.static_contexts import (
     build_static_github_context,
     complete_payload,
@@ -334,8 +331,8 @@ def plan_submission(
         options = _build_options(request, replica, skips_other_platforms)
         options = replace(options, has_pattern_secrets=run_values.has_pattern_secrets)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
-        submission = _pin_images(restrict_environments(submission, authority), replica)
-        submission = _declare_state(submission, replica)
+        submission = attach_images(restrict_environments(submission, authority), replica)
+        submission = declare_state(submission, replica)
         gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
     plan = submission.plan
     inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
@@ -355,38 +352,6 @@ def plan_submission(
     )
     op = attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
     return attach_large_inputs(op, submission, blobs, replica)
-
-
-def _pin_images(submission: Submission, replica: ReplicaQueries) -> Submission:
-    """Give a run the current images. Raise UserError if an older release could approve one of its jobs."""
-    submission = pin_images(submission, read_image_record(replica.coterie.get_notes(IMAGES_TOPIC)).labels)
-    is_reserved = submission.options.images or submission.options.has_pattern_secrets
-    if is_reserved and (names := _name_older_approvers(submission, replica, IMAGES_VERSION)):
-        need, command = ("an image", "image") if submission.options.images else ("a pattern's secret", "secret")
-        raise UserError(
-            f"the run uses {need}, but these approvers have an older release: {names}",
-            f"upgrade them, or remove the {command}: coterie {command} list",
-        )
-    return submission
-
-
-def _declare_state(submission: Submission, replica: ReplicaQueries) -> Submission:
-    """Mark a run whose jobs may have state. Raise UserError if an older release could approve one of them."""
-    if not mentions_state(submission.files.values()):
-        return submission
-    if names := _name_older_approvers(submission, replica, STATE_VERSION):
-        raise UserError(f"the run saves state, but these approvers have an older release: {names}", "upgrade them")
-    return replace(submission, options=replace(submission.options, has_state=True))
-
-
-def _name_older_approvers(submission: Submission, replica: ReplicaQueries, version: int) -> str:
-    """An approver writes the tasks that replace a gate, and an older one would not reserve them."""
-    members = replica.members
-    approvers = set[PeerId]().union(*submission.approvers.values())
-    has_people = any(approver not in members for approver in split_approvers(list(approvers))[0])
-    older = members.find_older_than(version)
-    able = (peer for peer in older if peer in approvers or (has_people and members.may_vouch(peer)))
-    return ", ".join(sorted(map(members.get_name, able)))
 
 
 def get_next_run_number(request: SubmitRequest, replica: ReplicaQueries) -> int:

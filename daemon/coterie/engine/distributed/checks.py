@@ -42,6 +42,8 @@ def list_caveats(spec: WorkflowSpec, placement: Placement) -> tuple[str, ...]:
 def _check_run_placement(spec: WorkflowSpec) -> Iterator[str]:
     if not spec.steps:
         yield "it has no steps"
+    if len({step.state for step in spec.steps if step.state}) > 1:
+        yield "its steps have several states, but a job has only one: use placement job"
     for step, inner in iter_nested_steps(spec):
         reason = _check_interactive(inner)
         if reason is None and inner.type == "workflow" and inner.config.get("document") is None:

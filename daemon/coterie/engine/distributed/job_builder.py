@@ -14,6 +14,7 @@ from coterie.engine.distributed.conditions import build_job_condition
 from coterie.engine.distributed.payload import (
     BATCH_VARIABLE,
     COMMAND,
+    NAMED_STATE_DIR,
     OUTPUT_NAMES,
     ROLE_VARIABLE,
     STATE_DIR,
@@ -23,6 +24,7 @@ from coterie.engine.distributed.payload import (
     find_required_steps,
     iter_with_nested,
 )
+from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie_protocols.names import BATCH_SUFFIX, ENGINE_ACTION, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
 from coterie_protocols.resources import NO_RESOURCES, Resources
@@ -49,7 +51,9 @@ class JobBuilder:
 
     def build_whole_workflow(self) -> dict[str, Job]:
         name = self.spec.name or self.spec.id
-        return {WORKFLOW_JOB_ID: self._build_job(name, list_labels(self.spec.steps), self._build_setup())}
+        return {
+            WORKFLOW_JOB_ID: self._build_job(name, list_labels(self.spec.steps), self._build_setup(self.spec.steps))
+        }
 
     def build_steps(self) -> dict[str, Job]:
         jobs: dict[str, Job] = {}
@@ -59,7 +63,7 @@ class JobBuilder:
                 jobs[step.id + BATCH_SUFFIX] = self._build_batches(step)
                 jobs[step.id] = self._build_gatherer(step)
             else:
-                jobs[step.id] = self._build_step_job(step, list_labels([step]), self._build_setup())
+                jobs[step.id] = self._build_step_job(step, list_labels([step]), self._build_setup([step]))
         return jobs
 
     def _build_divider(self, step: StepSpec) -> Job:
@@ -121,7 +125,7 @@ class JobBuilder:
             "steps": [*setup, {"id": "step", "name": sanitize_name(name), "run": COMMAND}],
         }
 
-    def _build_setup(self) -> list[object]:
+    def _build_setup(self, executed: Iterable[StepSpec] = ()) -> list[object]:
         steps: list[object] = [{"uses": "actions/checkout@v4"}] if self.has_source else []
         if self.options is not None and self.options.requirements:
             cache = {"path": f"~/{packages.ENVIRONMENT_DIR}", "key": _wrap("steps.packages.outputs.key")}
@@ -132,6 +136,9 @@ class JobBuilder:
                 {"if": is_missing, "name": "Install the requirements", "run": f"{packages.COMMAND} install"},
                 {"if": is_missing, "uses": "actions/cache/save@v4", "with": cache},
             ]
+        for name in {step.state for step in executed if step.state}:
+            path = _wrap("runner.temp") + f"/{NAMED_STATE_DIR}/{name}/{FILES_DIR}"
+            steps.append({"uses": f"{STATE_ACTION}@v1", "with": {"path": path, "name": name}})
         return steps
 
 

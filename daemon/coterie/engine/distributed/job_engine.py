@@ -17,7 +17,7 @@ from coterie.engine.distributed.job import (
     print_line,
     serialize_outputs,
 )
-from coterie.engine.distributed.payload import MACHINE_RESOURCES, iter_nested_steps, iter_with_nested
+from coterie.engine.distributed.payload import MACHINE_RESOURCES, NAMED_STATE_DIR, iter_nested_steps, iter_with_nested
 from coterie.engine.distributed.stored_results import RETURNED_ARTIFACT, store_result
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.execution import LiveExecution
@@ -118,6 +118,8 @@ def _build_settings(work: JobAssignment, part: WorkflowSpec) -> EngineSettings:
         isolate_functions=True,
         env=env,
         python=python,
+        state_root=work.temporary / NAMED_STATE_DIR,
+        refuses_state=not any(step.state for step in part.steps),
     )
 
 

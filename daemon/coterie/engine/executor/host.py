@@ -93,7 +93,13 @@ class ExecutionHost:
         context = self._build_context(live, running.position, running.spec, running.attempt, running.retries, heartbeat)
         CONTEXT.set(context)
         try:
-            value = await self._execute(live, running, context, limit, on_loaded)
+            if running.spec.state:
+                from coterie.engine.executor.step_state import enter_state  # lazy: few steps have one
+
+                async with enter_state(self.core.settings, running.spec.state, context) as context:
+                    value = await self._execute(live, running, context, limit, on_loaded)
+            else:
+                value = await self._execute(live, running, context, limit, on_loaded)
         except Exception as error:  # noqa: BLE001 - a step may raise anything; the classifier interprets it
             return self._build_failed_result(live, running, error)
         finally:

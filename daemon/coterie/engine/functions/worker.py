@@ -178,7 +178,9 @@ def _load_function_cached(path: str, source_dir: str | None) -> Callable[..., An
 
 
 def _decode_context_fields(fields: dict[str, Any]) -> dict[str, Any]:
-    directories = {name: None if fields[name] is None else Path(fields[name]) for name in ("source_dir", "work_dir")}
+    directories = {
+        name: None if fields[name] is None else Path(fields[name]) for name in ("source_dir", "work_dir", "state_dir")
+    }
     return {**fields, **directories, "item": decode_value(fields["item"])}
 
 

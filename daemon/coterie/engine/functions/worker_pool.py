@@ -53,7 +53,8 @@ class WorkerCall:
         context: dict[str, Any] = {name: getattr(self.context, name) for name in _CONTEXT_FIELDS}
         context.update(inputs=dict(self.context.inputs), variables=dict(self.context.variables))
         directories = {
-            name: None if context[name] is None else str(context[name]) for name in ("source_dir", "work_dir")
+            name: None if context[name] is None else str(context[name])
+            for name in ("source_dir", "work_dir", "state_dir")
         }
         return {
             "function": self.function,

@@ -314,6 +314,7 @@ def _count_steps(document: object) -> int:
 
 def _build_engine_settings(settings: ExecutionsSettings, directory: Path) -> EngineSettings:
     return EngineSettings(
+        refuses_state=True,
         max_concurrent_tasks=settings.steps,
         threads_max=settings.steps,
         queue_max=settings.queue_max,

@@ -93,6 +93,9 @@ class MapExecutor(StepExecutor[MapConfig]):
             child = parse_nested_step(config.step)
         except InvalidWorkflow as error:
             return [f"nested step: {line.removeprefix(_CHILD_PREFIX)}" for line in error.message.splitlines()]
+        nested = step.config.get("step")
+        if step.state or (isinstance(nested, Mapping) and nested.get("state")):
+            return ["the items of a map cannot write a state; return their results to a later task that has it"]
         if step.rate or step.batch_size:
             return ["'rate' and 'batch_size' apply to the items; set them on the nested step instead"]
         if child.needs:

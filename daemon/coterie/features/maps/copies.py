@@ -5,11 +5,10 @@ finished without its results, and neither failover nor `rerun --failed` would re
 """
 
 from collections.abc import Container
-from hashlib import sha256
 
 import structlog
 
-from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, RepairClient, accepts_copies
+from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, RepairClient, rank_holders
 from coterie.cluster.repair.local_files import File
 from coterie.node.ports.network import Unreachable
 from coterie_protocols.clock.job_files import Artifact
@@ -21,20 +20,11 @@ log = structlog.get_logger(__name__)
 
 async def copy_result(repair: RepairClient, artifact: Artifact, submitters: Container[PeerId]) -> bool:
     """Return whether another machine has acknowledged a copy."""
-    replica = repair.replica
-
-    def rank(peer: PeerId) -> tuple[bool, bool, bytes]:
-        return (
-            not replica.members.may(peer, "server"),
-            peer in submitters,
-            sha256(f"{peer}{artifact.blob}".encode()).digest(),
-        )
-
     file = File(artifact.blob, artifact.size_bytes, artifact.created_ms, is_required=True)
-    wanted = 2 if file.size <= COPIED_TWICE_BYTES_MAX else 1
+    copies_max = 2 if file.size <= COPIED_TWICE_BYTES_MAX else 1
     copies: list[Cid] = []
-    for member in sorted(repair.list_members(), key=rank):
-        if len(copies) < wanted and accepts_copies(replica, member):
+    for member in rank_holders(repair.replica, repair.list_members(), artifact.blob, submitters=submitters):
+        if len(copies) < copies_max:
             try:
                 await repair.offer(member, [file], True, copies.append)
             except Unreachable as error:

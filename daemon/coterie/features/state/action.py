@@ -1,6 +1,7 @@
 """The step `coterie/state`: checks its inputs, restores the directory, and arranges for it to be saved."""
 
 import os
+import re
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -14,14 +15,14 @@ from coterie.actions.runner.jobs.contexts import JobAttempt, build_needs_context
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
 from coterie.features.state import request
 from coterie.features.state.database import StateDatabase
-from coterie.features.state.keeper import Keeper
+from coterie.features.state.keeper import Keeper, NamedKeeper
 from coterie.features.state.saver import CONTAINERS_HINT, CONTAINERS_PROBLEM, Saver
 from coterie.features.state.saves import hash_json
 from coterie.features.state.snapshots import Snapshot, StateDirectory
 from coterie.formats.quantities import parse_duration_s
 from coterie.system.disk import DISK_FULL_ERRNOS, DISK_FULL_HINT, DiskFailed
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.names import STATE_ACTION
+from coterie_protocols.names import STATE_ACTION, STATE_NAME_PATTERN, STATE_NAME_RULE
 
 INTERVAL_S_MIN: Final = 1.0
 _CONTAINER_COMMAND: Final = f'#!/bin/sh\nexec {CONTAINER_PYTHON} -I -m {request.__name__} "$@"\n'
@@ -34,20 +35,35 @@ def identify_job(attempt: JobAttempt) -> str:
 
 async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> None:
     """Raise ActionFailed, or UserError if another machine should try."""
-    if "name" in call.inputs:
-        raise ActionFailed("state does not pass from one run to the next; remove the input `name`")
     interval_s = _read_interval(call, job)
     path = _read_path(call)
     _refuse_later_checkout(call, path)
+    if isinstance(keeper, NamedKeeper):
+        job.cleanup.push_async_callback(_end_turn, job, keeper)
     directory = await restore_directory(call, job, keeper, path)
     # Saving starts only now. After a failed restore, it would replace the state by an empty one.
     saver = Saver(keeper, directory, call.processes, job)
     listener = listen_to_job(call, request.SOCKET_VARIABLE, {"coterie": _CONTAINER_COMMAND})
     await job.cleanup.enter_async_context(listener)
     job.nursery.start_soon(saver.serve, listener)
+    if isinstance(keeper, NamedKeeper):
+        job.on_success = partial(saver.save_final, keeper)
     if interval_s is not None:
         job.last_look = LastLook(job.steps)
         job.nursery.start_soon(saver.save_periodically, interval_s, job.last_look)
+
+
+async def _end_turn(job: RunningJob, keeper: NamedKeeper) -> None:
+    if job.has_finished_steps:  # a task that is stopped has no result, and another machine ends its turn
+        await keeper.end_turn()
+
+
+def read_name(call: ActionCall) -> str:
+    """Return the state's name, or "" if it has none."""
+    name = get_input(call, "name")
+    if "name" in call.inputs and not re.fullmatch(STATE_NAME_PATTERN, name):
+        raise ActionFailed(f"`name` is not valid: {STATE_NAME_RULE}")
+    return name
 
 
 async def restore_directory(call: ActionCall, job: RunningJob, keeper: Keeper, path: Path) -> StateDirectory:

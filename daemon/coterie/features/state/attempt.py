@@ -12,7 +12,7 @@ from coterie.features.state.keeper import NEW_STATE, UNCHANGED, Outcome, TakeSna
 from coterie.features.state.saves import INVALID, Rank, Save, Slot, list_claims, list_lineage, rank_save
 from coterie.features.state.snapshots import Snapshot
 from coterie.features.state.store import Superseded
-from coterie.formats.humanize import format_binary_size, format_names
+from coterie.formats.humanize import format_names
 from coterie.node.ports.network import Unreachable
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import Saved
@@ -21,7 +21,7 @@ from coterie_protocols.names import RUN_CHARS_SHOWN, Cid, PeerId
 HOLDERS_WAIT_S_MAX: Final = 30.0
 """How long an attempt waits for the members that may have a newer save than it can get."""
 SURVEY_INTERVAL_S: Final = 2.0
-_GONE_HINT: Final = "If a machine is gone for good, run: coterie peer remove NAME"
+_GONE_HINT: Final = "If a machine is permanently lost, run: coterie peer remove NAME"
 
 
 class _Offer(NamedTuple):
@@ -198,11 +198,8 @@ class AttemptKeeper:
         return save
 
     def _describe_save(self, save: Save, copy: Copy) -> Outcome:
-        summary = f"State saved: save {save.number} ({save.snapshot})"
-        if copy.holder is not None:
-            name = self._node.members.get_name(copy.holder)
-            return Outcome(f"{summary}, copied to {name} ({format_binary_size(copy.sent_bytes)} sent).")
-        reason = "; ".join(copy.problems) or "no other machine can take a copy now"
-        is_new = save != self._reported
+        is_new = copy.holder is not None or save != self._reported
         self._reported = save
-        return Outcome(f"{summary}, only on this machine until it can be copied: {reason}.", is_new=is_new)
+        return Outcome(
+            f"State saved: save {save.number} ({save.snapshot}), {copy.describe(self._node)}.", is_new=is_new
+        )

@@ -1,22 +1,28 @@
 """The stream service through which members list, store and fetch saves. See SPEC.md section 10."""
 
-from collections.abc import AsyncGenerator, Callable, Container, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Annotated, Final, Literal
 
 import structlog
 import trio
-from pydantic import Field, TypeAdapter, ValidationError
+from pydantic import Field, TypeAdapter
 
-from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, accepts_copies
-from coterie.features.state.saves import INVALID, Save, Slot, hash_json, rank_save
+from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, accepts_copies, rank_holders
+from coterie.features.state.saves import INVALID, Save, Slot, rank_save
 from coterie.features.state.store import StateStore, Superseded
-from coterie.features.state.transfer import STALL_S_MAX, Channel, TreeReceiver, send_tree
-from coterie.formats.humanize import truncate_to_line
+from coterie.features.state.transfer import (
+    CHANNEL_FAILURES,
+    PROBLEM_CHARS_MAX,
+    Channel,
+    TreeReceiver,
+    open_channel,
+    send_tree,
+)
+from coterie.formats.humanize import format_binary_size, truncate_to_line
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
-from coterie.system.disk import FIT_ABOVE_RESERVES
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.names import PeerId
 from coterie_protocols.sync.messages import STATE_VERSION
@@ -27,8 +33,6 @@ MESSAGE_BYTES_MAX: Final = 4096 * SLOTS_MAX
 LIST_S_MAX: Final = 5.0
 CLAIM_WAIT_S_MAX: Final = 5.0
 """How long a holder waits for the event of a claim, which a save can overtake."""
-_PROBLEM_CHARS_MAX: Final = 200
-_FAILURES: Final = (trio.TooSlowError, trio.BrokenResourceError, BadMessage, ValidationError)
 
 log = structlog.get_logger(__name__)
 
@@ -61,6 +65,12 @@ class Copy:
     holder: PeerId | None = None
     sent_bytes: int = 0
     problems: list[str] = field(default_factory=list[str])
+
+    def describe(self, node: Node) -> str:
+        if self.holder is not None:
+            return f"copied to {node.members.get_name(self.holder)} ({format_binary_size(self.sent_bytes)} sent)"
+        reason = "; ".join(self.problems) or "no other machine can take a copy now"
+        return f"only on this machine until it can be copied: {reason}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,19 +123,15 @@ class StateClient:
         run = self.node.runs.get(save.slot.run)
         submitters = () if run is None else self.node.runs.get_owners(run)
 
-        def rank(peer: PeerId) -> tuple[bool, bool, bool, str]:
-            is_server = members.may(peer, "server")
-            return peer in preferred, is_server, peer not in submitters, hash_json([peer, save.slot.file_name])
-
-        wanted = 2 if self.node.me in submitters and save.size <= COPIED_TWICE_BYTES_MAX else 1
+        copies_max = 2 if self.node.me in submitters and save.size <= COPIED_TWICE_BYTES_MAX else 1
         copies: list[Copy] = []
         problems: list[str] = []
-        for member in sorted(self.list_receivers(), key=rank, reverse=True):
+        for member in rank_holders(self.node, self.list_receivers(), save.slot.file_name, preferred, submitters):
             try:
                 copies.append(Copy(member, await self._send(member, save)))
             except Unreachable as error:
                 problems.append(f"{members.get_name(member)}: {error}")
-            if len(copies) == wanted:
+            if len(copies) == copies_max:
                 break
         return copies[0] if copies else Copy(problems=problems)
 
@@ -139,23 +145,14 @@ class StateClient:
                 await _receive_answer(channel)
         return size
 
-    @asynccontextmanager
-    async def _connect(self, member: PeerId, request: _Request) -> AsyncGenerator[Channel]:
-        try:
-            with trio.fail_after(STALL_S_MAX) as timeout:
-                async with self.streams.connect(member, STATE_SERVICE) as stream:
-                    timeout.deadline = float("inf")
-                    channel = Channel(stream)
-                    await channel.send(_REQUEST.dump_json(request))
-                    yield channel
-        except _FAILURES as error:
-            raise Unreachable(truncate_to_line(str(error), _PROBLEM_CHARS_MAX) or "it does not answer") from None
+    def _connect(self, member: PeerId, request: _Request) -> AbstractAsyncContextManager[Channel]:
+        return open_channel(self.streams, member, STATE_SERVICE, _REQUEST.dump_json(request))
 
 
 async def _receive_answer(channel: Channel) -> Answer:
     answer = _ANSWER.validate_json(await channel.receive(MESSAGE_BYTES_MAX))
     if answer.problem:
-        raise Unreachable(truncate_to_line(answer.problem, _PROBLEM_CHARS_MAX))
+        raise Unreachable(truncate_to_line(answer.problem, PROBLEM_CHARS_MAX))
     return answer
 
 
@@ -180,7 +177,7 @@ class StateServer:
                     await self._store(channel, save)
                 case _:
                     raise BadMessage("the request is incomplete")
-        except (*_FAILURES, UserError) as error:
+        except (*CHANNEL_FAILURES, UserError) as error:
             log.info("a request for a job's state failed", peer=member, reason=str(error))
 
     async def _list(self, channel: Channel, slots: Iterable[Slot]) -> None:
@@ -192,9 +189,7 @@ class StateServer:
         async with self.store.open(save.slot) as database:
             try:
                 self._require_acceptable(save)
-                if (growth := save.size - self.store.measure(save.slot)) > 0:
-                    self.store.require_headroom(growth, FIT_ABOVE_RESERVES)
-                    database.require_space(growth)
+                self.store.files.require_room_for_copy(database, save.size)
             except UserError as error:
                 await channel.send(_ANSWER.dump_json(Answer(problem=error.message)))
                 return

@@ -6,9 +6,10 @@ from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.features.host import FeatureHost
-from coterie.features.state.action import identify_job, restore_directory, run_state_step
+from coterie.features.state.action import identify_job, read_name, restore_directory, run_state_step
 from coterie.features.state.attempt import AttemptKeeper
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
+from coterie.features.state.named.install import build_named_keeper, install_named_state
 from coterie.features.state.retention import StateRetention
 from coterie.features.state.saves import Slot
 from coterie.features.state.store import StateStore
@@ -23,13 +24,16 @@ def install(host: FeatureHost) -> None:
     client = StateClient(node, host.streams, store)
     retention = StateRetention(node, store, lambda used: inventory.limits(inventory.free_bytes() + used))
     upkeep = StateUpkeep(client, retention)
+    named = install_named_state(host)
 
     def build_keeper(call: ActionCall, attempt: JobAttempt) -> AttemptKeeper:
         slot = Slot(attempt.first_run or attempt.run, attempt.run, attempt.claimed_task, identify_job(attempt))
         return AttemptKeeper(client, host.sign, slot, attempt.claim, call.trace)
 
     async def run_step(call: ActionCall, job: RunningJob) -> None:
-        await run_state_step(call, job, build_keeper(call, job.attempt))
+        name = read_name(call)
+        keeper = build_named_keeper(named, name, call, job.attempt) if name else build_keeper(call, job.attempt)
+        await run_state_step(call, job, keeper)
 
     async def read_other(call: ActionCall, job: RunningJob, task: str, directory: str) -> None:
         run = node.runs.get(job.attempt.run)

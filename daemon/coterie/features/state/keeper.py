@@ -2,10 +2,11 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.snapshots import Snapshot
+from coterie_protocols.errors import UserError
 
 Unpack = Callable[[Snapshot, StateDatabase], Awaitable[None]]
 TakeSnapshot = Callable[[StateDatabase], Awaitable[Snapshot]]
@@ -30,3 +31,23 @@ class Keeper(Protocol):
     async def restore(self, unpack: Unpack, write: Callable[[str], None]) -> Outcome: ...
 
     async def save(self, take: TakeSnapshot) -> Outcome: ...
+
+
+class TurnLost(UserError):
+    """A job is no longer the writer of its named state, so its attempt must end without a result."""
+
+    def __init__(self) -> None:
+        super().__init__("another job or attempt has taken over its state")
+
+
+@runtime_checkable
+class NamedKeeper(Keeper, Protocol):
+    """The saves of the writer of a named state. Its turn begins with `restore`."""
+
+    async def save_final(self, take: TakeSnapshot, write: Callable[[str], None]) -> Outcome:
+        """Save the state of a job that has succeeded, and end the turn."""
+        ...
+
+    async def end_turn(self) -> None:
+        """End the turn with its last save, unless it has ended. After an error, the job must have no result."""
+        ...

@@ -7,10 +7,11 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
 from coterie.actions.sandbox.isolation.job_processes import JobProcesses, SupervisorLost
 from coterie.features.state.database import StateDatabase
-from coterie.features.state.keeper import Keeper, Outcome
+from coterie.features.state.keeper import Keeper, NamedKeeper, Outcome, TurnLost
 from coterie.features.state.snapshots import Snapshot, StateDirectory
 from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.errors import TryLater, UserError
@@ -64,14 +65,26 @@ class Saver:
         finally:
             look.finish()
 
+    async def save_final(self, keeper: NamedKeeper) -> None:
+        """Raise ActionFailed if the save is refused, or TurnLost."""
+        if self._job.last_look is not None:
+            self._job.last_look.release()  # a cancellation must be able to end the wait for a quorum
+        try:
+            async with self._lock:
+                outcome = await keeper.save_final(self._take_snapshot, self._job.write)
+        except TurnLost:
+            raise
+        except UserError as error:
+            raise ActionFailed(f"the state was not saved: {error.describe()}") from None
+        self._job.write(outcome.message)
+
     async def _save_unasked(self, on_snapshot: Callable[[], None] = lambda: None) -> None:
         try:
             if self._job.has_containers():  # a local action has started one
                 raise UserError(CONTAINERS_PROBLEM, CONTAINERS_HINT)
             outcome = await self._save(on_snapshot)
         except UserError as error:
-            explanation = "; ".join(filter(None, (error.message, error.hint)))
-            self._job.write(f"##[warning]The state was not saved: {explanation}.")
+            self._job.write(f"##[warning]The state was not saved: {error.describe()}.")
             return
         if outcome.is_new:
             self._job.write(self._describe(outcome))

@@ -20,8 +20,8 @@ from coterie_protocols.scheduling.tasks.task import ClaimRecord
 RERUNS_MAX: Final = 100
 """How many earlier runs a rerun searches for a save."""
 _DOMAIN: Final = b"coterie/state-save/1\n"
-_Digest = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
-_Number = Annotated[int, Field(ge=0, le=MS_MAX)]
+Digest = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
+Number = Annotated[int, Field(ge=0, le=MS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class Slot:
     series: Annotated[RunId, Field(max_length=32)]
     run: Annotated[RunId, Field(max_length=32)]
     task: Annotated[str, Field(max_length=256)]
-    job: _Digest
+    job: Digest
 
     @property
     def file_name(self) -> str:
@@ -48,11 +48,11 @@ class Save:
 
     slot: Slot
     claim: Annotated[Cid, Field(max_length=64)]
-    number: _Number
-    root: _Digest
+    number: Number
+    root: Digest
     files: Annotated[int, Field(ge=0, le=ENTRIES_MAX)]
     size: Annotated[int, Field(ge=0, le=STATE_BYTES_MAX)]
-    time_ms: _Number
+    time_ms: Number
     is_tainted: bool
     signature: Annotated[str, Field(pattern="^[0-9a-f]{128}$")]
 

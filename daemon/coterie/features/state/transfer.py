@@ -1,9 +1,11 @@
 """Sends a tree of blocks over a stream. The receiver descends from the root, and asks only for what it lacks."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
 
 import trio
+from pydantic import ValidationError
 
 from coterie.features.state.blocks import (
     BLOCK_BYTES_MAX,
@@ -16,13 +18,18 @@ from coterie.features.state.blocks import (
 )
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.snapshots import STATE_BYTES_MAX
+from coterie.formats.humanize import truncate_to_line
+from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.names import PeerId
 
 STALL_S_MAX: Final = 20.0
 BATCH_BLOCKS_MAX: Final = 256
 TRANSFER_BYTES_MAX: Final = 2 * STATE_BYTES_MAX
 FLUSH_BYTES: Final = 64 * 1024**2
 """The receiver writes this much at a time, so that its last write ends before the sender gives up."""
+PROBLEM_CHARS_MAX: Final = 200
+CHANNEL_FAILURES: Final = (trio.TooSlowError, trio.BrokenResourceError, BadMessage, ValidationError)
 _LENGTH_BYTES: Final = 4
 _WRITE_BYTES: Final = 64 * 1024
 
@@ -56,6 +63,20 @@ class Channel:
         frame = bytes(self._received[:size])
         del self._received[:size]
         return frame
+
+
+@asynccontextmanager
+async def open_channel(streams: MemberStreams, member: PeerId, service: str, request: bytes) -> AsyncGenerator[Channel]:
+    """Send a request. Any failure of the channel is raised as Unreachable."""
+    try:
+        with trio.fail_after(STALL_S_MAX) as timeout:
+            async with streams.connect(member, service) as stream:
+                timeout.deadline = float("inf")
+                channel = Channel(stream)
+                await channel.send(request)
+                yield channel
+    except CHANNEL_FAILURES as error:
+        raise Unreachable(truncate_to_line(str(error), PROBLEM_CHARS_MAX) or "it does not answer") from None
 
 
 async def send_tree(channel: Channel, database: StateDatabase) -> int:

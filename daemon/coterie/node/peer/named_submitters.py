@@ -18,7 +18,6 @@ from coterie_protocols.policy import Policy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import PolicyChanged
 
-SUBMITTERS_KEY: Final = "policy-submitters"
 HINT: Final = "use the peer ID from `coterie peer list --json` instead"
 
 log = structlog.get_logger(__name__)
@@ -27,7 +26,8 @@ log = structlog.get_logger(__name__)
 class SubmitterResolver:
     """A resolver for `policy` as written in the settings. `own_name` is this machine's name."""
 
-    def __init__(self, policy: Policy, store: Store, own_name: str) -> None:
+    def __init__(self, policy: Policy, store: Store, own_name: str, setting: str = "policy") -> None:
+        self._setting = setting
         self._store = store
         self._own_name = own_name
         self.set_policy(policy)
@@ -35,7 +35,7 @@ class SubmitterResolver:
     def set_policy(self, policy: Policy) -> None:
         """Replace the policy. Names that it still lists stay pinned."""
         self._policy = policy
-        stored = cast("dict[str, PeerId]", json.loads(self._store.get_metadata(SUBMITTERS_KEY) or "{}"))
+        stored = cast("dict[str, PeerId]", json.loads(self._store.get_metadata(f"{self._setting}-submitters") or "{}"))
         self._resolved = {name: peer for name, peer in stored.items() if name in (policy.submitters or ())}
         self._warned_counts: dict[str, int] = {}
 
@@ -44,15 +44,17 @@ class SubmitterResolver:
         """The policy with every resolved name replaced by its peer ID."""
         if self._policy.submitters is None:
             return self._policy
-        return replace(
-            self._policy, submitters=tuple(self._resolved.get(name, name) for name in self._policy.submitters)
-        )
+        return replace(self._policy, submitters=tuple(map(self.get_peer, self._policy.submitters)))
+
+    def get_peer(self, name: str) -> str:
+        """Return the peer ID for a name that is resolved, and otherwise the name."""
+        return self._resolved.get(name, name)
 
     async def resolve_all(self, peer: Peer) -> None:
         """Resolve names as members appear, until none is left."""
         with peer.node.changes.watch() as changes:
             while self._list_unresolved(peer.replica):
-                if self._resolve_unique(peer.replica):
+                if self.resolve_unique(peer.replica):
                     await peer.deliver(PolicyChanged(self.policy))
                 else:
                     await anext(changes)
@@ -61,7 +63,7 @@ class SubmitterResolver:
         resolved = self._resolved.keys() | replica.members.keys()
         return [name for name in self._policy.submitters or () if name not in resolved]
 
-    def _resolve_unique(self, replica: Replica) -> bool:
+    def resolve_unique(self, replica: Replica) -> bool:
         """Resolve the names that exactly one member has. Return whether any was resolved."""
         names = {peer: self._get_name(replica, peer) for peer in replica.members}
         resolved: dict[str, PeerId] = {}
@@ -74,7 +76,7 @@ class SubmitterResolver:
                 self._warn(submitter, sum(names[peer] == submitter for peer in candidates))
         if resolved:
             self._resolved |= resolved
-            self._store.set_metadata(SUBMITTERS_KEY, json.dumps(self._resolved))
+            self._store.set_metadata(f"{self._setting}-submitters", json.dumps(self._resolved))
         return bool(resolved)
 
     def _warn(self, name: str, count: int) -> None:
@@ -82,7 +84,7 @@ class SubmitterResolver:
             self._warned_counts[name] = count
             reason = f"{count} machines may have that name" if count else "no known machine has that name"
             log.warning(
-                "cannot resolve a submitter named in `policy`; its runs are not accepted",
+                f"cannot resolve a submitter named in `{self._setting}`; its runs are not accepted",
                 name=name,
                 reason=reason,
                 hint=HINT,

@@ -63,7 +63,9 @@ class FinalityQueries:
         return () if is_quorum(epoch.voters, reliable) else missing
 
     def get_wait_reason(self, run: Run, task: str) -> str:
-        """Return why a task that is ready or claimed has not been allowed to start by the voters, or ""."""
+        """Return why a task that is ready or claimed waits for the voters or for its turn to write, or ""."""
+        if reason := self._scheduler.get_writer_wait((run.id, task)):
+            return reason
         authority = self._scheduler.state.authority
         view = run.get_view(task, authority)
         is_waiting = view.status is None and (view.ready or view.state.phase == "claimed")

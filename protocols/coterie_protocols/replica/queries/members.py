@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import Join, Role
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import FormerMember
 from coterie_protocols.membership.entries import Member
@@ -13,8 +14,10 @@ from coterie_protocols.presence.presence import Liveness, Presence
 from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.authority.vouching import may_vouch
+from coterie_protocols.scheduling.named_state.addresses import may_write_state
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.sync.messages import STATE_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,18 @@ class MemberQueries(Mapping[PeerId, Member]):
     def may(self, peer: PeerId, role: Role) -> bool:
         """Return whether a peer may act in a role."""
         return self._state.authority.has_role(peer, role)
+
+    def may_write_state(self, peer: PeerId, topic: str) -> bool:
+        return may_write_state(peer, topic, self._state.authority)
+
+    def require_named_state(self) -> None:
+        """Raise UserError while a member would not keep named state."""
+        if older := self.find_older_than(STATE_VERSION):
+            names = ", ".join(sorted(map(self.get_name, older)))
+            raise UserError(
+                f"named state needs release 0.6.0 on every machine, but these have an older one: {names}",
+                "upgrade them, or remove them with `coterie peer remove NAME`",
+            )
 
     def may_vouch(self, peer: PeerId) -> bool:
         """Return whether a member's roles let it act on behalf of people."""

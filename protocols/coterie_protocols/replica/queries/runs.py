@@ -24,6 +24,7 @@ from coterie_protocols.scheduling.authority.approval import (
 from coterie_protocols.scheduling.authority.vouching import get_vouched_person
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.finality.proposals import iterate_newer_grants
+from coterie_protocols.scheduling.named_state.access import Access, derive_access
 from coterie_protocols.scheduling.runs import reruns
 from coterie_protocols.scheduling.runs.run import Run, RunStatus
 from coterie_protocols.scheduling.runs.run_access import may_read_run
@@ -272,6 +273,10 @@ class RunQueries:
         needed = (self.get_task(run, need).done for need in run.specs[task].needs if need in run.specs)
         submitted = run.submission.header.time_ms if run.submission else 0
         return max([submitted, *(done.op.ended_ms for done in needed if done is not None)])
+
+    def get_state_access(self, run: Run, name: str) -> Access:
+        """Return which named state a run's jobs use, and whether they may write it."""
+        return derive_access(self._state, run, name)
 
     def get_concurrency_wait(self, run: Run, spec: TaskSpec) -> str:
         """Return why a concurrency group blocks a ready task, or "" if none does."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import SYNCED_KEY, Transition, derive_chain_id
 from coterie_protocols.replica.versions import MemberVersions
+from coterie_protocols.scheduling.finality.chains import TransitionState
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
@@ -31,6 +32,18 @@ class TransitionQueries:
         """Yield a subject's head and its ancestors, as far as they are not pruned."""
         links = self._state.chains.iterate_history(derive_chain_id(topic, subject), self._state.authority)
         return (link.transition for link in links)
+
+    def get_tip(self, topic: str, subject: str) -> Transition | None:
+        """Return a subject's last confirmed transition."""
+        links = self._state.chains.iterate_confirmed(derive_chain_id(topic, subject), self._state.authority)
+        return next((link.transition for link in links), None)
+
+    def get_state(self, transition: Transition) -> TransitionState:
+        return self._state.chains.get_state(transition.ref, self._state.authority)
+
+    def list_subjects(self, prefix: str) -> list[tuple[str, str]]:
+        """Return the topics with a prefix, with each of their subjects."""
+        return self._state.chains.list_subjects(prefix)
 
     def get_current_head(self, topic: str, subject: str) -> Transition | None:
         """Return a subject's head if it is current. Otherwise, the notes of the topic have its cursors."""

@@ -173,6 +173,11 @@ class ChainIndex:
         """Return the transition from which the next one continues."""
         return next(self.iterate_history(derive_chain_id(topic, subject), authority), None)
 
+    def list_subjects(self, prefix: str) -> list[tuple[str, str]]:
+        """Return the topics with a prefix, with each of their subjects that has had cursors."""
+        topics = (topic for topic in self._subjects if topic.startswith(prefix))
+        return [(topic, subject) for topic in topics for subject in self._subjects[topic]]
+
     def get_heads(self, topic: str, authority: Authority) -> dict[str, Transition]:
         """Return the head of each subject of a repository that has cursors."""
         chains = self._subjects.get(topic, {}).items()

@@ -99,11 +99,13 @@ class RegistrationIndex:
 
     def get_registrar(self, name: str, lamport: int, authority: Authority) -> PeerId | None:
         """Return the member that last registered a workflow before a Lamport time."""
+        header = self.find_last_register(name, lamport, authority)
+        return None if header is None else header.author
+
+    def find_last_register(self, name: str, lamport: int, authority: Authority) -> Header | None:
         self.get_current(authority)
         ops = reversed(self._effective.get(name, []))
-        return next(
-            (header.author for header, op in ops if header.lamport < lamport and isinstance(op, Register)), None
-        )
+        return next((header for header, op in ops if header.lamport < lamport and isinstance(op, Register)), None)
 
     def _select_effective(self, ops: list[_RegistrationOp], authority: Authority) -> list[_RegistrationOp]:
         """Return the effective ops among the ops for one name, which must be sorted oldest first."""

@@ -27,6 +27,7 @@ from coterie_protocols.scheduling.claims.assignment import hash_task, rank
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.fitness import Fitness
+from coterie_protocols.scheduling.named_state.addresses import SUBMITTED_TOPIC, may_write_state
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.triggers.cron import find_last_times, find_next_time
@@ -286,6 +287,8 @@ class WorkflowStarter:
         trigger_key = due.start.trigger_key
         members = [peer for peer in self.state.members if self.state.authority.has_role(peer, "submit")]
         ranking = rank(hash_task({"workflow": trigger_key.workflow, "occasion": trigger_key.key}), members)
+        # The run of a member that may only submit could not write the registrar's state.
+        ranking.sort(key=lambda peer: may_write_state(peer, SUBMITTED_TOPIC, self.state.authority), reverse=True)
         ranking.sort(key=Fitness(self.candidates).is_fit, reverse=True)
         nearer = ranking[: ranking.index(self.me)]
         waiting = sum(1 for peer in nearer if self.presence.is_alive(peer))

@@ -224,6 +224,7 @@ def _parse_job(value: object, bodies: tuple[PlannedJob, ...]) -> PlannedJob:
         call=body.call,
         concurrency=_parse_concurrency(fields.raw("concurrency")),
         environment=fields.optional_text("environment", TEXT_CHARS_MAX),
+        state=fields.optional_text("state") or "",
         container=body.container,
         services=body.services,
         environment_url=body.environment_url,

@@ -154,6 +154,7 @@ def _serialize_task(job: PlannedJob) -> JsonObject:
         "deferred": job.deferred,
         "concurrency": _serialize_concurrency(job.concurrency),
         "environment": job.environment,
+        **({"state": job.state} if job.state else {}),
     }
 
 

@@ -11,6 +11,7 @@ from coterie_protocols.workflow.expressions.template import OPEN
 from coterie_protocols.workflow.expressions.values import format_unexpected, to_boolean, to_text
 from coterie_protocols.workflow.model import Concurrency, Expr, Json, PlannedJob, Strategy
 from coterie_protocols.workflow.planning.matrix import MatrixCombination, MatrixError, expand_matrix
+from coterie_protocols.workflow.planning.state_names import evaluate_state_name
 from coterie_protocols.workflow.planning.static_contexts import build_strategy_context
 from coterie_protocols.workflow.planning.static_values import EvaluationFailed, NeedsUnavailable, StaticEvaluator
 from coterie_protocols.workflow.syntax import availability
@@ -148,6 +149,8 @@ class _MatrixJobPlanner:
         if self._needs_container_engine(static):
             labels = self._check_labels(tuple(dict.fromkeys((*labels, CONTAINERS_LABEL))))
         planned_job = self._build_job(combination, strategy, self._evaluate_name(static, combination), labels)
+        if state := evaluate_state_name(static, job):
+            planned_job = replace(planned_job, state=state)
         if (
             job.timeout_minutes is None
             and job.continue_on_error is False

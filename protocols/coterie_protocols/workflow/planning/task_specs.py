@@ -276,6 +276,7 @@ def build_task_spec(job: PlannedJob) -> TaskSpec:
         deferred=job.deferred,
         group=None if job.deferred else build_group(job.concurrency),
         environment=format_environment(job.environment),
+        state=job.state,
     )
 
 
@@ -299,7 +300,8 @@ def _build_whole_run_task(plan: Plan) -> TaskSpec:
             f"{plan.file}: its jobs require {len(labels)} labels in total; the limit for one machine is {LABELS_MAX}",
             "submit it with --placement job",
         )
-    return TaskSpec(WHOLE_RUN, WHOLE_RUN, (), labels, group=_build_whole_run_group(plan))
+    state = next((job.state for job in plan.jobs if job.state), "")  # its other writers wait in their steps
+    return TaskSpec(WHOLE_RUN, WHOLE_RUN, (), labels, group=_build_whole_run_group(plan), state=state)
 
 
 def _build_whole_run_group(plan: Plan) -> ConcurrencyGroup | None:

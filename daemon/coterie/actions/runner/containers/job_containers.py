@@ -21,7 +21,7 @@ from coterie.actions.runner.files.exchange import ExchangeDirectory
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.steps.step_use import JobStepFailed
 from coterie.actions.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
-from coterie.actions.sandbox.isolation.isolation import Level, ResourceLimits
+from coterie.actions.sandbox.isolation.isolation import NO_CONTAINERS_BEHIND_FIREWALL, Level, ResourceLimits
 from coterie.actions.sandbox.isolation.job_processes import JobProcesses
 from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.actions.sandbox.processes.limits import suggest_memory_label
@@ -65,6 +65,9 @@ class ContainerJobConfig:
     tools: Sequence[Path] = ()
     token_files: Sequence[str] = ()
     is_strict: bool = False
+    has_firewall: bool = False
+    volumes: Mapping[str, bool] = field(default_factory=dict[str, bool])
+    """The machine's volumes, each with whether it is writable."""
     uses_machine_logins: bool = False
     kill_switch: KillSwitch = field(default_factory=KillSwitch)
     own_engine: "tuple[JobEngineService, JobImageStores] | None" = None
@@ -122,6 +125,8 @@ class JobContainers:
         setup = self._setup
         if setup.is_strict:  # the engine creates a container's network outside the job's firewall
             raise JobStepFailed(describe_sandbox_gap("containers"))
+        if setup.has_firewall:
+            raise JobStepFailed(NO_CONTAINERS_BEHIND_FIREWALL)
         try:
             engine = await self._engines.find()
         except NoEngine as error:
@@ -199,15 +204,15 @@ class JobContainers:
             write(f"##[group]Starting job container {job.image} ({engine})")
             paths = map_job_paths(rules.workspace, self._setup.repository)
             # The job's tool cache links to these paths.
-            mounts = (word for volume in self._list_tool_volumes() for word in ("--volume", volume))
+            mounts = (word for volume in self._list_machine_mounts() for word in ("--volume", volume))
             options = (*self.build_network_options(), *mounts)
             self.job = await start_job_container(factory, self._setup.exchange, paths, options, job, self.variables)
             write("##[endgroup]")
         for name, spec in services.items():
             await service_containers.wait_until_healthy(name, spec)
 
-    def _list_tool_volumes(self) -> list[str]:
-        volumes: list[str] = []
+    def _list_machine_mounts(self) -> list[str]:
+        volumes = [f"{path}:{path}:{'rw' if writable else 'ro'}" for path, writable in self._setup.volumes.items()]
         for tool in self._setup.tools:
             target = tool.resolve()
             files = (file for file in map(Path, self._setup.token_files) if file.is_relative_to(target))

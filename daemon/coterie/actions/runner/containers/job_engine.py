@@ -18,6 +18,7 @@ import trio
 from coterie.actions.runner.containers.engine import Engine, EngineClient, EngineFailed, NoEngine, decode_error
 from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
 from coterie.actions.sandbox.isolation.isolation import (
+    NO_CONTAINERS_BEHIND_FIREWALL,
     SLIRP_PROGRAM,
     Confinement,
     find_system_program,
@@ -65,6 +66,8 @@ def find_job_engine(confinement: Confinement, search_path: str) -> str:
     """
     if confinement.is_strict:
         raise NoEngine("jobs from forks and Dependabot get no container engine")
+    if confinement.firewall_program is not None:
+        raise NoEngine(NO_CONTAINERS_BEHIND_FIREWALL)
     if confinement.level != "bwrap":
         raise NoEngine("use the isolation level `bwrap` (see `coterie doctor`)")
     programs = {name: find_system_program(name, search_path) for name in _PACKAGES}

@@ -53,6 +53,8 @@ class RunningJob:
     """The features' actions that it has started."""
     steps: trio.CancelScope = field(default_factory=trio.CancelScope)
     last_look: LastLook | None = None
+    on_success: Callable[[], Awaitable[None]] | None = None
+    """Runs after the last step, if all have succeeded. Raises ActionFailed to fail the job."""
     has_finished_steps: bool = False
     has_succeeded: bool = False
 

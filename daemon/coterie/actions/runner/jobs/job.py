@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.containers.spec import evaluate_container, evaluate_services
 from coterie.actions.runner.jobs.contexts import JobConfig, build_github_context
 from coterie.actions.runner.jobs.feature_actions import RunningJob
@@ -65,6 +66,7 @@ class JobRun:
                 async with trio.open_nursery() as background:
                     state.background = BackgroundSteps(background)
                     await self._run_steps(uses)
+            await self._confirm_success(running)
             await self._allow_last_look()
             running.has_finished_steps = True
             running.has_succeeded = state.progress == "success"
@@ -129,6 +131,17 @@ class JobRun:
                 await self._state.background.start(use, run)
             else:
                 await run()
+
+    async def _confirm_success(self, running: RunningJob) -> None:
+        state = self._state
+        if running.on_success is None or state.progress != "success":
+            return
+        try:
+            with state.stoppable(lambda: False):
+                await running.on_success()
+        except ActionFailed as error:
+            state.error(str(error))
+            state.fail(str(error))
 
     async def _allow_last_look(self) -> None:
         look = self._state.running_job.last_look

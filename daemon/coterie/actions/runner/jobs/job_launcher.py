@@ -30,6 +30,7 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings, select_a
 from coterie.actions.runner.jobs.sandboxes import Sandboxes, complete_isolation
 from coterie.actions.runner.jobs.task_access import grant_task_access
 from coterie.actions.runner.jobs.tool_cache import link_tool_caches
+from coterie.actions.runner.jobs.volumes import add_mounts, grant_volumes
 from coterie.actions.runner.output.masks import MaskedLog
 from coterie.actions.runner.spares import Spares
 from coterie.actions.runner.steps.step_use import JobStepFailed
@@ -43,7 +44,7 @@ from coterie.actions.sandbox.workspace import link_repository_name
 from coterie.formats.log_lines import IMAGE_LINE_PREFIX
 from coterie.system.disk import compute_default_job_disk
 from coterie.system.machine import explain_architecture
-from coterie_protocols.names import OFFLINE_LABEL
+from coterie_protocols.names import INTERNET_ONLY_LABEL, OFFLINE_LABEL
 from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.authority.token_permissions import may_request_identity, names_identity
@@ -71,6 +72,7 @@ class JobLauncher:
 
     async def run(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
         """Run a job whose workspace exists."""
+        mounts = grant_volumes(request, self.settings.volumes, self.settings.find_unlisted)
         self.settings.on_job(request)
         settings, log = self.settings, MaskedLog(request.log, request.config.masker)
         if settings.measures_disk_limit:
@@ -110,6 +112,8 @@ class JobLauncher:
             requested = f"; requested by {names}" if names else ""
             log.handle_line(f"Authority: {authority.describe()}; {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
+        if INTERNET_ONLY_LABEL in request.job.labels and online:
+            isolation = await self.sandboxes.add_firewall(isolation, settings)
         isolation = await complete_isolation(isolation.for_image() if request.image else isolation, settings, online)
         is_strict = isolation.confinement.is_strict
         log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
@@ -130,6 +134,8 @@ class JobLauncher:
             devices=gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics),
             awaits_paths=isolation.level != "host",
         )
+        if mounts:
+            confinement = await trio.to_thread.run_sync(add_mounts, confinement, mounts, abandon_on_cancel=True)
         if request.image is not None:
             from coterie.actions.runner.job_images.layout import add_image  # lazy: it would delay other local runs
 
@@ -146,6 +152,9 @@ class JobLauncher:
             )
             # The supervisor builds the overlays meanwhile. It mounts nothing in the workspace before it has all paths.
             env, container_env = self._prepare_environments(request, isolation, confinement, gpus, log.handle_line)
+            for mount in mounts:
+                log.handle_line(str(mount))
+                env[mount.volume.variable] = container_env[mount.volume.variable] = str(mount.volume.path)
             engine = await trio.to_thread.run_sync(self._search_machine, request, confinement)
             engine = await engine_stack.enter_async_context(prepare_engine(request.job, engine, images))
             actions.has_own_engine, token_files = engine.is_builder, engine.confinement.token_files
@@ -174,6 +183,8 @@ class JobLauncher:
                 gpus=gpus,
                 variables=container_env,
                 tools=installations,
+                volumes=dict(confinement.volumes),
+                has_firewall=confinement.firewall_program is not None,
                 token_files=token_files,
                 is_strict=is_strict,
                 # A job without a sandbox can read the logins itself.
@@ -245,7 +256,7 @@ class JobLauncher:
         confinement: Confinement,
         gpus: GpuAccess,
         write: Callable[[str], None],
-    ) -> tuple[Mapping[str, str], Mapping[str, str]]:
+    ) -> tuple[dict[str, str], dict[str, str]]:
         """Return the variables of a job's steps and of its containers, and write the files that they refer to."""
         settings, workspace = self.settings, request.config.workspace
         mirrors, env = settings.mirrors, request.config.base_env
@@ -265,7 +276,7 @@ class JobLauncher:
             write(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
         if request.job.container is None:
             env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
-        return env, {**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)}
+        return dict(env), {**prepare_container_environment(workspace, mirrors), **select_added_variables(settings.env)}
 
     def _search_machine(self, request: JobRequest, confinement: Confinement) -> EngineSetup:
         """Find the files to hide from a job, and its container programs. This call blocks."""

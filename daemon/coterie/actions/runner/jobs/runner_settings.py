@@ -13,6 +13,7 @@ from coterie.actions.runner.jobs.contexts import (
 )
 from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
+from coterie.actions.runner.jobs.volumes import FindUnlisted, Volume, find_unlisted_locally
 from coterie.actions.sandbox.isolation.isolation import ResourceLimits
 from coterie.actions.sandbox.isolation.job_processes import Grace
 from coterie_protocols.policy import ALLOW_ALL, Policy
@@ -69,6 +70,8 @@ class RunnerSettings(SandboxSettings):
     """Whether jobs that get no GPU may open /dev/dri."""
     offers_sudo: bool = True
     """Whether an ordinary user's jobs can change system files. Preparing that can take a minute."""
+    volumes: tuple[Volume, ...] = ()
+    find_unlisted: FindUnlisted = find_unlisted_locally
 
 
 def select_added_variables(env: Mapping[str, str]) -> dict[str, str]:

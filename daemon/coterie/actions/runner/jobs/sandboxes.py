@@ -81,6 +81,23 @@ class Sandboxes:
             raise DeniedByPolicy(describe_sandbox_gap(strict.gap))
         return strict
 
+    async def add_firewall(self, isolation: Isolation, settings: SandboxSettings) -> Isolation:
+        """Give a sandbox the network of the strict one. Raise DeniedByPolicy if this machine cannot enforce that."""
+        strict = await self.find_strict_isolation(settings)
+        if not isinstance(strict, Isolation) or not can_add_firewall(isolation, strict):
+            raise DeniedByPolicy(
+                "it cannot enforce the label internet-only, which needs a daemon with the strict sandbox"
+            )
+        confinement = replace(
+            isolation.confinement,
+            slirp_program=strict.confinement.slirp_program,
+            firewall_program=strict.confinement.firewall_program,
+            subordinate=strict.confinement.subordinate,
+            divert_program=None,
+            allows_setuid=False,
+        )
+        return replace(isolation, confinement=confinement)
+
     def plan_job_network(self) -> NetworkPlan | None:
         """Return the private network of the next trusted job, if the isolation has been detected."""
         return None if self._isolation is None else self._isolation.plan_job_network()
@@ -89,6 +106,10 @@ class Sandboxes:
         """Store the detected isolation, once a job has run with it."""
         if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:
             self._probe_cache.save(self._isolation.confinement)
+
+
+def can_add_firewall(isolation: Isolation, strict: Isolation | StrictUnavailable | None) -> bool:
+    return isolation.level == "bwrap" and isinstance(strict, Isolation) and bool(strict.confinement.firewall_program)
 
 
 async def complete_isolation(isolation: Isolation, settings: SandboxSettings, online: bool) -> Isolation:

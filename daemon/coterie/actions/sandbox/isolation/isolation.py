@@ -63,6 +63,7 @@ _PASSWD_FILE: Final = Path("/etc/passwd")
 _STATE_DIR: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
 _NEEDS_IMAGE: Final = "jobs cannot install packages, except in an image"
+NO_CONTAINERS_BEHIND_FIREWALL: Final = "a job with the label internet-only gets no containers, which could bypass it"
 RESTART_ADVICE: Final = "; then restart the daemon"
 
 
@@ -136,6 +137,9 @@ class Confinement:
     account: str = ""
     is_strict: bool = False
     image: ImageLayout | None = None
+    volumes: tuple[tuple[str, bool], ...] = ()
+    """Directories of the machine, each with whether the job's changes reach it. Otherwise, it is read-only."""
+    allows_setuid: bool = True
     firewall_program: str | None = None
     reachable: tuple[Destination, ...] = ()
     divert_program: str | None = None

@@ -227,6 +227,8 @@ def confine(
     account: str,
     is_strict: bool,
     image: ImageLayout | None,
+    volumes: tuple[tuple[str, bool], ...],
+    allows_setuid: bool,
     limits: tuple[float, int, int, int, int],
 ) -> LimitEnforcer:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
@@ -243,12 +245,13 @@ def confine(
     enforcer = LimitEnforcer(cpus, memory, processes, disk, files, [job_dir], oom_event_files)
     layers: list[int] = []
     private = list_private_paths(skeleton_dir) if is_strict else ()
+    writable = tuple(path for path, is_writable in volumes if is_writable)
 
     def read_paths() -> SandboxPaths:
         paths: SandboxPaths = tuple(shown), aliases, devices, token_files
         if awaits_paths:
             paths = marshal.loads(_receive_arguments(runner, "paths"))
-        return *paths[:3], (*paths[3], *private)
+        return (*paths[0], *dict(volumes)), *paths[1:3], (*paths[3], *private)
 
     match level:
         case "bwrap":
@@ -264,21 +267,26 @@ def confine(
                 skeleton_dir,
                 subordinate,
                 read_paths=read_paths,
-                allows_setuid=not is_strict,
+                allows_setuid=allows_setuid and not is_strict,
                 account=account,
                 layers_dir=layers_dir,
                 shifted_root=shifted_root,
                 image=image,
+                writable=writable,
             )
             layers.append(layers_fd)
             pin_proc()
         case "landlock":
             isolate_shared_memory(memory)
             readable, _, nodes, masked = read_paths()
-            apply_landlock([job_dir, *nodes], list(readable), hidden, masked)
+            apply_landlock([job_dir, *writable, *nodes], list(readable), hidden, masked)
         case "host":
             pass
         case _:
             raise ValueError(f"unknown isolation level: {level}")
-    enforcer.apply(has_user_namespace=level == "bwrap" and os.geteuid() != 0, hidden_directories=layers)
+    enforcer.apply(
+        has_user_namespace=level == "bwrap" and os.geteuid() != 0,
+        hidden_directories=layers,
+        writes_volume=bool(writable),
+    )
     return enforcer

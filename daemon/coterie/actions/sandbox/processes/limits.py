@@ -60,7 +60,7 @@ class LimitEnforcer:
         self._peak_memory = 0
         self._next_sample_at = 0.0
 
-    def apply(self, has_user_namespace: bool, hidden_directories: list[int]) -> None:
+    def apply(self, has_user_namespace: bool, hidden_directories: list[int], writes_volume: bool = False) -> None:
         """Set the per-process limits and, in a user namespace, the job-wide process limit.
 
         Call this after entering the sandbox. `hidden_directories` are descriptors of further directories that count
@@ -70,7 +70,8 @@ class LimitEnforcer:
             self._directories = [*(os.open(path, os.O_PATH) for path in self._paths), *hidden_directories]
         self._shared_memory = SharedMemory(self._host_shm_identity)
         _lower_rlimit(resource.RLIMIT_NOFILE, self._files)
-        _lower_rlimit(resource.RLIMIT_FSIZE, self._disk)
+        if not writes_volume:  # this limit would apply to the volume's files too
+            _lower_rlimit(resource.RLIMIT_FSIZE, self._disk)
         if has_user_namespace and _get_kernel_version() >= _NAMESPACED_NPROC_KERNEL:
             _lower_rlimit(resource.RLIMIT_NPROC, self._processes and self._processes + SPARE_PROCESSES)
         if self._cpus:

@@ -126,6 +126,7 @@ def enter_sandbox(
     account: str = "",
     shifted_root: ShiftedRoot | None = None,
     image: ImageLayout | None = None,
+    writable: tuple[str, ...] = (),
 ) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -137,7 +138,7 @@ def enter_sandbox(
     `overlay_dirs` are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`.
     `subordinate` IDs become the job's users, in the `shifted_root` that `enter_network` returned. With them,
     `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
-    `read_paths` is called as late as possible, and can add read-only paths to `shown`.
+    `read_paths` is called as late as possible, and can add paths to `shown`. The `writable` ones change the host.
 
     Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
     the caller can measure them. `account` is the line of /etc/passwd for the job's user. An `image` becomes the root.
@@ -165,6 +166,7 @@ def enter_sandbox(
         (overlay_dirs, skeleton_dir, layers_dir),
         build_shm_options(memory),
         lambda masked: Masks([path for path in (*masked, *home) if path not in hidden], f"{layers_dir}/masks", account),
+        writable,
         **features,
     )
     if private_network:
@@ -197,6 +199,7 @@ def _build_mounts(
     overlay_config: tuple[tuple[str, ...], str, str],
     shared_memory: str,
     create_masks: Callable[[tuple[str, ...]], Masks],
+    writable: tuple[str, ...],
     has_gateway: bool,
     has_users: bool,
 ) -> list[str]:
@@ -234,7 +237,7 @@ def _build_mounts(
     }
     private = [(path, clone_tree(tmp)) for path in PRIVATE_DIRS if os.path.isdir(path)]
     # A device on a read-only mount can still be written to, but its owner and permissions cannot be changed.
-    for path in (trees.keys() & {*shown, *devices}) - overlays.keys():
+    for path in (trees.keys() & {*shown, *devices}) - {*overlays, *writable}:
         make_read_only(trees[path])
     masks = create_masks(masked)
     for path, overlay in overlays.items():

@@ -1,0 +1,65 @@
+"""Moves a named state between a directory of the user and the daemon, which may not be able to reach it."""
+
+import os
+from collections.abc import Generator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final
+
+from coterie.actions.source.data_directories import DATA_DIR_FILES
+from coterie.client.calls.client import Client
+from coterie.features.state.database import StateDatabase
+from coterie.features.state.named.tree_stream import TreeDecoder, encode_tree
+from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie_protocols.errors import BadMessage, UserError
+
+if TYPE_CHECKING:
+    from coterie.features.state.documents import NamedStateDocument
+
+TRANSFER_S_MAX: Final = 7200.0
+"""The daemon may first have to fetch the state, or to copy it afterward."""
+_CONTENT_PATH: Final = "/v1/states/content"
+
+
+@contextmanager
+def _open_scratch_database(parent: Path) -> Generator[StateDatabase]:
+    try:
+        with (
+            TemporaryDirectory(prefix=".coterie-", dir=parent) as scratch,
+            closing(StateDatabase(Path(scratch, "state.db"))) as database,
+        ):
+            yield database
+    except (OSError, BadMessage) as error:
+        raise UserError(f"cannot copy the state: {error}") from None
+
+
+def upload_directory(client: Client, selection: Mapping[str, object], directory: Path) -> "NamedStateDocument":
+    client.post("/v1/states/check", None, timeout_s=TRANSFER_S_MAX, **selection)  # fail before a long read
+    for parent, _, files in os.walk(directory):
+        if set(DATA_DIR_FILES).issubset(files):
+            raise UserError(
+                f"{parent} has a daemon's key, and every machine can read state", "upload another directory"
+            )
+    with _open_scratch_database(Path(os.environ.get("TMPDIR") or "/var/tmp")) as database:  # /tmp may be in memory
+        snapshot = StateDirectory(directory.resolve(), ()).take_snapshot(lambda _: False, database)
+        query = {**selection, "files": snapshot.files, "size": snapshot.size}
+        state: NamedStateDocument = client.post_stream(
+            _CONTENT_PATH, encode_tree(database, snapshot.root), TRANSFER_S_MAX, query
+        )
+    return state
+
+
+def download_directory(client: Client, query: Mapping[str, object], directory: Path) -> None:
+    """Create a directory, or replace an empty one."""
+    directory = directory.resolve()
+    if directory == Path.cwd() or (directory.exists() and any(directory.iterdir())):
+        raise UserError(f"{directory} is in use, and the download would replace it", "name a new directory")
+    with _open_scratch_database(directory.parent) as database:
+        decoder = TreeDecoder(database)
+        for chunk in client.get_stream(_CONTENT_PATH, TRANSFER_S_MAX, query):
+            decoder.feed(chunk)
+        restored = database.path.parent / "top" / "state"
+        restored.mkdir(parents=True)
+        StateDirectory(restored.parent, (restored.name,)).restore(Snapshot(decoder.finish(), 0, 0), database)
+        restored.rename(directory)

@@ -1,0 +1,252 @@
+"""A job's use of a named state: as its writer for one turn, or as a reader."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from coterie.actions.runner.jobs.job_trace import JobTrace
+from coterie.features.state.database import StateDatabase
+from coterie.features.state.keeper import UNCHANGED, Outcome, TakeSnapshot, TurnLost, Unpack
+from coterie.features.state.named.client import AnsweredCopy, NamedClient
+from coterie.features.state.named.record import Record, Revision, Version, Writer
+from coterie.features.state.named.survey import Unavailable
+from coterie.features.state.snapshots import Snapshot
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.clock.ops import Saved
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import RUN_CHARS_SHOWN, PeerId
+from coterie_protocols.scheduling.named_state.access import Access
+from coterie_protocols.scheduling.named_state.addresses import Address
+
+RETRY_INTERVAL_S: Final = 2.0
+DECISION_S_MAX: Final = 20.0
+"""How long a job waits for the voters before it reports that. Only its timeout ends its first and its final wait."""
+TAINTED: Final = "its run has reused the results of another ref"
+
+T = TypeVar("T")
+Write = Callable[[str], None]
+
+
+async def _persist(attempt: Callable[[], Awaitable[T]], name: str, write: Write) -> T:
+    """Repeat an attempt while the state is unavailable, and log each new reason."""
+    reported = ""
+    while True:
+        try:
+            return await attempt()
+        except Unavailable as error:
+            reason = error.describe()
+        if reason != reported:
+            write(f"Waiting for the state {name}: {reason}")
+            reported = reason
+        await trio.sleep(RETRY_INTERVAL_S)
+
+
+async def ask_voters(client: NamedClient, request: Callable[[], Awaitable[T]]) -> T:
+    """Limit the time of a request to the register. Raise Unavailable."""
+    with trio.move_on_after(DECISION_S_MAX):
+        return await request()
+    raise Unavailable(client.register.find_obstacle() or "the voters have not answered yet")
+
+
+async def read_settled(client: NamedClient, address: Address) -> Revision:
+    """Raise Unavailable if this machine is cut off, because its record could then be of any age."""
+    if obstacle := client.register.find_obstacle():
+        raise Unavailable(obstacle)
+    return await ask_voters(client, partial(client.register.settle, address))
+
+
+def _describe_version(version: Version) -> str:
+    origin = f"of run {version.run[:RUN_CHARS_SHOWN]}" if version.run else "as uploaded"
+    return f"version {version.number} {origin}, from {format_rfc3339(version.time_ms)} ({version.snapshot})"
+
+
+@dataclass(frozen=True, slots=True)
+class Reader:
+    """Implements `Keeper` for a job that starts from the first of the `sources` that exists, and saves nothing."""
+
+    client: NamedClient
+    name: str
+    sources: tuple[Address, ...]
+    restriction: str = ""
+
+    async def restore(self, unpack: Unpack, write: Write) -> Outcome:
+        if self.restriction:
+            write(f"##[warning]The job does not save the state {self.name}, because {self.restriction}.")
+        for source in self.sources:
+            if version := await _persist(partial(self._read, source, unpack), self.name, write):
+                origin = f" from {source.ref}" if source.ref else ""
+                return Outcome(f"State {self.name} copied{origin}: {_describe_version(version)}.")
+        if self.restriction and not self.sources:
+            return Outcome(f"The job may not read the state {self.name}, and starts without it.", is_new=False)
+        return Outcome(f"The state {self.name} is new.", is_new=False)
+
+    async def _read(self, address: Address, unpack: Unpack) -> Version | None:
+        survey = await self.client.survey(await read_settled(self.client, address))
+        version = survey.find_newest()
+        if version is not None:
+            async with self.client.store.open(address) as database:
+                await self.client.fetch(survey, version, database)
+                await unpack(version.snapshot, database)
+        return version
+
+    async def save(self, take: TakeSnapshot) -> Outcome:
+        return Outcome(f"The state was not saved, because {self.restriction}.", is_new=False)
+
+
+class TurnKeeper:
+    """Implements `NamedKeeper` in a daemon. `seed` gives a new state its content.
+
+    A change of the record can take effect after its caller has given up. Each step therefore starts from the settled
+    record, and not from what this object remembers.
+    """
+
+    def __init__(self, seed: Reader, access: Access, writer: Writer, task: str, trace: JobTrace) -> None:
+        self._seed = seed
+        self._client = seed.client
+        self._register = seed.client.register
+        self._node = seed.client.node
+        self._access = access
+        self._address = access.address
+        self._writer = writer
+        self._task = task
+        self._trace = trace
+        self._has_turn = False
+        self._number = 0
+        self._holders: list[PeerId] = []
+        self._is_copied = True
+        self._has_recorded_progress = False
+
+    async def restore(self, unpack: Unpack, write: Write) -> Outcome:
+        async with self._client.store.open(self._address) as database:
+            record = await _persist(partial(self._begin_turn, database), self._address.name, write)
+            if record.current is None:
+                # This follows the decision, which has brought all earlier ones about the default branch with it.
+                return await self._seed.restore(unpack, write)
+            await unpack(record.current.snapshot, database)
+        warning = ""
+        if record.is_from_disk:
+            warning = (
+                "The machines with the state's last save have been restarted since. If they were restored from "
+                "backups, later saves are missing."
+            )
+        return Outcome(f"State {self._address.name} restored: {_describe_version(record.current)}.", warning)
+
+    async def _begin_turn(self, database: StateDatabase) -> Record:
+        while True:  # each round follows a decision
+            base = await read_settled(self._client, self._address)
+            record = base.record
+            if record.writer == self._writer:
+                self._has_turn = True
+                return record
+            if not self._register.is_active(self._writer):
+                raise TurnLost
+            if record.writer is None:
+                await self._request_turn(base, database)
+            elif self._register.is_active(record.writer):
+                raise Unavailable(f"{self._register.describe_writer(record.writer)} writes it")
+            else:
+                await ask_voters(self._client, partial(self._client.end_lost_turn, base))
+
+    async def _request_turn(self, base: Revision, database: StateDatabase) -> None:
+        """The version comes first. While it is missing, the job must not keep an admin from rolling back."""
+        if version := base.record.current:
+            survey = await self._client.survey(base)
+            await self._client.fetch(survey, version, database)
+            self._holders = survey.list_holders(version)
+        record = replace(base.record, writer=self._writer, creator=base.record.creator or self._access.owner)
+        await ask_voters(self._client, partial(self._register.replace, base, record))
+
+    async def _read_own_turn(self) -> Revision:
+        base = await ask_voters(self._client, partial(self._register.settle, self._address))
+        self._require_turn(base)
+        return base
+
+    def _require_turn(self, base: Revision) -> None:
+        if base.record.writer != self._writer or not self._register.is_active(self._writer):
+            raise TurnLost
+
+    def _get_last_save(self, base: Revision) -> Version | None:
+        return self._client.holder.describe(self._address, base.position).witnessed or base.record.current
+
+    async def _store_locally(self, base: Revision, snapshot: Snapshot) -> Version:
+        if self._trace.is_tainted:
+            raise UserError(TAINTED, "set COTERIE_REUSE: false in the env of the workflow")
+        version = self._get_last_save(base)
+        if version is None or version.snapshot != snapshot or version.number < self._number:
+            # A witness may have a save that was not acknowledged. Even unchanged files must supersede that one.
+            self._number = 1 + max(self._number, version.number if version else 0)
+            time_ms = self._node.now().wall_ms
+            version = Version(self._number, snapshot.root, snapshot.files, snapshot.size, time_ms, self._writer.run)
+        await self._client.store.offer(base, version, self._node.me)
+        return version
+
+    async def save(self, take: TakeSnapshot) -> Outcome:
+        if not self._has_turn:  # the final save has overtaken a periodic one
+            return UNCHANGED
+        async with self._client.store.open(self._address) as database:
+            snapshot = await take(database)
+            base = await self._read_own_turn()
+            version = await self._store_locally(base, snapshot)
+            is_unchanged = version == self._get_last_save(base)
+            if is_unchanged and self._is_copied:
+                return UNCHANGED
+            copy = await self._client.copy(base, version, self._holders, "witness")
+            if is_unchanged and copy.holder is None:
+                return UNCHANGED
+            await self._acknowledge(base, version, copy)
+        self._is_copied = copy.holder is not None
+        if copy.holder is not None:
+            self._holders = [copy.holder]
+        if not self._has_recorded_progress:
+            await self._node.record_save(Saved(self._writer.run, self._task, self._writer.claim, has_state=True))
+            self._has_recorded_progress = True
+        return self._describe_save(version, copy)
+
+    async def _acknowledge(self, base: Revision, version: Version, copy: AnsweredCopy) -> None:
+        holder = self._client.holder
+        witnesses = {self._node.me: holder.boot_ms}
+        if copy.holder is not None:
+            witnesses[copy.holder] = copy.answer.boot_ms
+        is_witnessed_elsewhere = copy.holder is None or copy.answer.witnessed == version
+        if witnesses == base.record.witnesses and is_witnessed_elsewhere and await holder.witness(base, version):
+            return
+        if obstacle := self._register.find_obstacle():
+            raise Unavailable(obstacle)
+        record = replace(base.record, current=version, witnesses=witnesses)
+        if not await ask_voters(self._client, partial(self._register.replace, base, record)):
+            raise Unavailable("another machine is ending this job's turn")
+
+    def _describe_save(self, version: Version, copy: AnsweredCopy) -> Outcome:
+        summary = f"version {version.number} ({version.snapshot})"
+        return Outcome(f"State {self._address.name} saved: {summary}, {copy.describe(self._node)}.")
+
+    async def save_final(self, take: TakeSnapshot, write: Write) -> Outcome:
+        async with self._client.store.open(self._address) as database:
+            snapshot = await take(database)
+            base = await _persist(partial(read_settled, self._client, self._address), self._address.name, write)
+            self._require_turn(base)
+            version = await self._store_locally(base, snapshot)
+            copy = await self._client.copy(base, version, self._holders)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._report_slow_decision, write)
+            has_ended = await self._register.replace(base, base.record.end_successful_turn(version))
+            nursery.cancel_scope.cancel()
+        if not has_ended:
+            raise TurnLost
+        self._has_turn = False
+        return self._describe_save(version, copy)
+
+    async def _report_slow_decision(self, write: Write) -> None:
+        await _persist(partial(ask_voters, self._client, trio.sleep_forever), self._address.name, write)
+
+    async def end_turn(self) -> None:
+        if not self._has_turn:
+            return
+        base = await self._read_own_turn()
+        record = base.record.end_turn(self._get_last_save(base))
+        if not await ask_voters(self._client, partial(self._register.replace, base, record)):
+            raise TurnLost
+        self._has_turn = False
