@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -131,7 +132,8 @@ def measure_daemons(top: Path, daemons: list[DaemonProcess], effort: Effort) -> 
     )
 
 
-def measure(effort: Effort) -> Iterator[Figure]:
+@contextmanager
+def start_two_machines() -> Iterator[tuple[Path, list[DaemonProcess]]]:
     settings = {**OFFLINE_SETTINGS, "slots": 1, "isolation": "bwrap"}
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as directory:
         top = Path(directory)
@@ -145,7 +147,12 @@ def measure(effort: Effort) -> Iterator[Figure]:
             join(second.data_dir, first.run_command("invite").stdout.strip(), "second", (), 1)
             second.start().wait_until_ready()
             until(first.client.status, lambda status: status["connected"], 60)
-            yield from measure_daemons(top, [first, second], effort)
+            yield top, [first, second]
+
+
+def measure(effort: Effort) -> Iterator[Figure]:
+    with start_two_machines() as (top, daemons):
+        yield from measure_daemons(top, daemons, effort)
     if effort is not Effort.QUICK:
         worst = max(map(measure_slow_machine, range(5)))
         yield Figure(what="8 simulated machines, one slow: worst of 5", value=worst, unit="x ideal", goal=1.25)

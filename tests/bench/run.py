@@ -67,6 +67,7 @@ BENCHES: Final = {
     "disk": "disk usage of runs",
     "state": "saving a job's state, beside restic",
     "maps": "a distributed map, beside Dask",
+    "exec": "commands for each item, beside HyperQueue and GNU parallel",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
@@ -93,12 +94,14 @@ TIMEOUT_FACTORS: Final = {
     "repair": 6,
     "state": 3,
     "maps": 8,
+    "exec": 8,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 _CAN_RUN: Final = {
     "replay": "REPLAY_PROJECTS" in os.environ,
     "state": bool(shutil.which("restic")),
     "maps": "DASK_PYTHON" in os.environ,
+    "exec": "HYPERQUEUE_PYTHON" in os.environ,
 }
 DEFAULT_BENCHES: Final = [name for name in BENCHES if _CAN_RUN.get(name, True)]
 STOP_TIMEOUT_S: Final = 30.0

@@ -32,7 +32,11 @@ Job state:
 
 Distributed maps and `coterie exec`:
   coterie.engine.distributed.division:BATCHES_MAX: Batches of a map
-  coterie.engine.distributed.job_engine:PARALLEL_MAX: Items that a batch runs at the same time
+  coterie.engine.distributed.division:PARALLEL_MAX: Items that a batch runs at the same time
+  coterie.features.exec.items:ITEMS_MAX: Items of `coterie exec`
+  coterie.features.exec.items:LIST_BYTES_MAX: Size of the list of `--each`
+  coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
+  coterie.features.exec.workflow:INVOCATION_BYTES_MAX: Size of the command with its `--env` and `--setup`
 
 Jobs and steps:
   coterie.actions.sandbox.processes.split_overlays:COPIED_BYTES_MAX:

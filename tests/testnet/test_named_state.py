@@ -87,7 +87,7 @@ def test_a_python_task_continues_with_either_placement_and_locally(cluster, tmp_
         assert client.submit(module.nightly.build(), placement=placement).wait(WAIT_S_MAX).result() == count
         assert module.nightly() == count
     with pytest.raises(Exception, match="needs a job"):
-        client.submit(module.nightly.build()).result()
+        client.submit(module.nightly.build()).wait(WAIT_S_MAX)
     with pytest.raises(UserError, match="items of a map"):
         client.submit(module.mapped.build(), placement="job")
 

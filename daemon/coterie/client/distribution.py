@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from coterie.client.calls.client import Client
+from coterie.client.member_slots import OLDER_RELEASES, count_member_slots
 from coterie.client.request import PreparedWorkflow
 from coterie.client.requirements import read_requirements
 from coterie.engine.distributed.checks import NotDistributableError, Placement
@@ -16,9 +17,7 @@ from coterie.engine.handle import Handle
 from coterie.engine.nested_handles import find_handles
 from coterie.formats.documents import MemberDocument
 from coterie.formats.nested_steps import iter_all_steps
-from coterie_protocols.resources import parse_request, parse_resource_label
 
-OLDER_RELEASES: Final = frozenset({"", "0.1", "0.2", "0.3", "0.4", "0.5"})
 OLDER_NOTE: Final = (
     "until its machines run release 0.6, each map is one job, results must be small, and the workflow's modules cannot "
     "use File, or runs_on and batch_size in @task"
@@ -37,7 +36,7 @@ def choose_distribution(
     current = [member for member in members if member.get("version", "") not in OLDER_RELEASES]
 
     def count_slots(job_labels: Sequence[str], among: Sequence[MemberDocument] = current) -> int:
-        return sum(_count_slots(member, [*labels, *job_labels]) for member in among)
+        return sum(count_member_slots(member, [*labels, *job_labels]) for member in among)
 
     steps = prepared.spec.steps
     jobs = {list_labels(steps)} if placement == "run" else {list_labels([step]) for step in steps}
@@ -59,26 +58,6 @@ def choose_distribution(
 
 def _needs_current_release(prepared: PreparedWorkflow) -> bool:
     return bool(prepared.requirements) or any("rate" in step for step in iter_all_steps(prepared.document["steps"]))
-
-
-def _count_slots(member: MemberDocument, labels: Sequence[str]) -> int:
-    """Estimate how many jobs with these labels a member can run at once. Claims do not depend on the estimate."""
-    unlisted = set(map(str.lower, labels)) - {member["peer"].lower(), *map(str.lower, member["labels"])}
-    if member["state"] == "gone" or not all(map(parse_resource_label, unlisted)):
-        return 0
-    capacity = member.get("capacity")
-    if not capacity:
-        return 0 if unlisted else member["slots"]
-    request = parse_request(labels)
-    amounts = (
-        (1000 * capacity["cpus"], request.millicpus),
-        (capacity["memory"], request.memory),
-        (len(capacity["gpus"]), request.gpus),
-    )
-    fitting = min([member["slots"], *(int(total // needed) for total, needed in amounts if needed)])
-    if not fitting and not unlisted:  # its owner has set a label such as gpu by hand
-        return member["slots"]
-    return fitting
 
 
 def _encode_returned(returned: Any) -> str:

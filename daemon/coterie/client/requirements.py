@@ -1,12 +1,11 @@
 """Reads the `requirements` of a workflow."""
 
-import codecs
 import os
 import re
 from pathlib import Path
 from typing import Final
 
-from coterie.system.input_files import read_input_file
+from coterie.system.input_files import decode_text, read_input_file
 from coterie_protocols.errors import UserError
 
 FILE_BYTES_MAX: Final = 1024 * 1024
@@ -18,8 +17,7 @@ def read_requirements(requirements: object, tree: Path) -> list[str]:
     """Return the lines for pip, without Coterie itself, which each machine provides. Raise UserError."""
     if isinstance(requirements, str | os.PathLike):
         data = read_input_file(tree / requirements, FILE_BYTES_MAX, _HINT)
-        is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = data.decode("utf-16" if is_utf_16 else "utf-8-sig", "replace")
+        text = decode_text(data, "replace")
     elif isinstance(requirements, list | tuple) and all(isinstance(line, str) for line in requirements):
         text = "\n".join(requirements)
     else:

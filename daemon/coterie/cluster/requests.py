@@ -12,7 +12,7 @@ from pydantic import AfterValidator, ConfigDict, Field, GetPydanticSchema, JsonV
 
 from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
-from coterie_protocols.clock.submission import RERUN_JOBS_MAX
+from coterie_protocols.clock.submission import INPUT_ARTIFACTS_MAX, RERUN_JOBS_MAX
 from coterie_protocols.names import PAUSE_S_MAX
 from coterie_protocols.workflow.blobs.document_values import TEXT_CHARS_MAX
 from coterie_protocols.workflow.planning.calls import CALLED_WORKFLOWS_MAX
@@ -84,6 +84,10 @@ class SubmitRequest:
     """Whether to skip the Windows and macOS jobs that no member can run. The default is the daemon's setting."""
     pause_s: PauseSeconds = 0
     """If not 0, this is a debug run: a failed job pauses for this many seconds, so that a shell can be opened in it."""
+    artifacts: Annotated[Mapping[ShortString, ShortString], Field(max_length=INPUT_ARTIFACTS_MAX), OPTIONAL] = field(
+        default_factory=dict[str, str]
+    )
+    """The artifacts that the run starts with: the CID of a zip file on this machine for each name."""
 
 
 @dataclass(frozen=True, slots=True)

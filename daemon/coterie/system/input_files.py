@@ -1,5 +1,6 @@
 """Reads files that the user specifies, including workflows, with helpful errors if they are missing or invalid."""
 
+import codecs
 import json
 import os
 import re
@@ -16,7 +17,8 @@ _FLOW_STYLE_KEY: Final = re.compile(
     r"""^\ufeff?(?:\s|#.*\n|---\s)*\{(?:[^{}\[\]]*,)?\s*(?:"coterie"\s*:|'coterie'\s*:|coterie[ \t]*:\s)"""
 )
 STDIN: Final = Path("-")
-STDIN_BYTES_MAX: Final = 16 * 1024 * 1024
+STDIN_BYTES_MAX: Final = 65 * 1024 * 1024
+"""More than any caller accepts, so that nothing is silently cut off."""
 
 
 def read_input_file(path: Path, bytes_max: int, hint: str) -> bytes:
@@ -41,6 +43,12 @@ def read_input_file(path: Path, bytes_max: int, hint: str) -> bytes:
 def _read_once(stream: BinaryIO) -> bytes:
     """Read standard input and cache it, because some commands read the same file several times."""
     return stream.read(STDIN_BYTES_MAX)
+
+
+def decode_text(content: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes."""
+    is_utf_16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_utf_16 else "utf-8-sig", errors)
 
 
 def parse_json_file(path: Path, content: bytes) -> object:

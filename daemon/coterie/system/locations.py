@@ -125,3 +125,8 @@ def list_default_config_files(environ: Mapping[str, str] = os.environ) -> Iterat
     elif home := environ.get("HOME"):
         yield Path(home) / ".config" / "coterie" / "coterie.yaml"
     yield SYSTEM_CONFIG
+
+
+def get_large_temporary_dir() -> Path:
+    """Return where a command keeps files that are too large for a /tmp that is in memory."""
+    return Path(os.environ.get("TMPDIR") or "/var/tmp")

@@ -37,7 +37,6 @@ from coterie_protocols.clock.ops import (
     STATUSES,
     SUPERSEDED_ROLE_OPS_MAX,
     TASKS_MAX,
-    Artifact,
     Cache,
     Cancel,
     Certificate,
@@ -70,6 +69,7 @@ from coterie_protocols.clock.people import parse_person_untrusted
 from coterie_protocols.clock.placement_encoding import parse_placement_untrusted
 from coterie_protocols.clock.reuse import parse_reuse_untrusted
 from coterie_protocols.clock.submission_decoding import (
+    parse_artifact_untrusted,
     parse_expand_untrusted,
     parse_pair_untrusted,
     parse_run_id_untrusted,
@@ -289,16 +289,6 @@ def _parse_job_report(value: object) -> JobReport:
     )
 
 
-def _parse_artifact(value: object) -> Artifact:
-    fields = Fields(value, "artifact")
-    return Artifact(
-        name=fields.text("name"),
-        blob=blob_cid_from_text_untrusted(fields.raw("blob")),
-        size_bytes=fields.integer("size", 0, MS_MAX),
-        is_exclusive=fields.has("exclusive") and fields.raw("exclusive") is True,
-    )
-
-
 def _parse_cache(value: object) -> Cache:
     fields = Fields(value, "cache")
     return Cache(
@@ -334,7 +324,7 @@ def _parse_done(fields: Fields) -> Done:
         ended_ms=fields.integer("ended", 0, MS_MAX),
         reason=fields.text("reason", REASON_CHARS_MAX),
         jobs=fields.items("jobs", TASKS_MAX, _parse_job_report),
-        artifacts=fields.items("artifacts", ARTIFACTS_MAX, _parse_artifact),
+        artifacts=fields.items("artifacts", ARTIFACTS_MAX, parse_artifact_untrusted),
         caches=fields.items("caches", CACHES_MAX, _parse_cache),
         steps=blob_cid_from_text_untrusted(fields.raw("steps")) if fields.has("steps") else None,
         inputs=inputs if isinstance(inputs := fields.raw("inputs"), str) else "",

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from coterie_protocols.clock.decision_encoding import decision_op_to_value
 from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
+from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import (
     KEYED_ROLES,
     RULES_V2,
@@ -252,6 +253,15 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
     }
 
 
+def _artifact_to_value(artifact: Artifact) -> Value:
+    return {
+        "name": artifact.name,
+        "blob": artifact.blob,
+        "size": artifact.size_bytes,
+        **({"exclusive": True} if artifact.is_exclusive else {}),
+    }
+
+
 def _submit_to_value(op: Submit) -> dict[str, Value]:
     return {
         "op": "submit",
@@ -275,6 +285,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"order": op.order} if op.order else {}),
         **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),
         **({"reads": reads_to_value(op.reads)} if op.reads else {}),
+        **({"artifacts": list(map(_artifact_to_value, op.artifacts))} if op.artifacts else {}),
         **({"preferred": dict(op.preferred)} if op.preferred else {}),
         **({"forge": forge_order_to_value(op.forge_order)} if op.forge_order else {}),
         **person_to_fields(op.person),
@@ -338,15 +349,7 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         }
         for job in op.jobs
     ]
-    artifacts: list[Value] = [
-        {
-            "name": artifact.name,
-            "blob": artifact.blob,
-            "size": artifact.size_bytes,
-            **({"exclusive": True} if artifact.is_exclusive else {}),
-        }
-        for artifact in op.artifacts
-    ]
+    artifacts = list(map(_artifact_to_value, op.artifacts))
     caches = _caches_to_value(op.caches)
     return {
         **_attempt_to_value("done", op),

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
+from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import ExpectedRead, LargeInput
 from coterie_protocols.clock.provenance import Provenance
@@ -12,6 +13,7 @@ from coterie_protocols.names import IMAGE_LABEL_PREFIX, IMPLICIT_LABELS, Cid, Pe
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
 RERUN_JOBS_MAX: Final = 64
+INPUT_ARTIFACTS_MAX: Final = 300
 RULES_V2: Final = 2
 """The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
 RULES_V3: Final = 3
@@ -213,6 +215,8 @@ class Submit:
     forge_order: ForgeOrder | None = None
     person: Person | None = None
     """The person who asked for this rerun or dispatch."""
+    artifacts: tuple[Artifact, ...] = ()
+    """The artifacts that the run starts with. Unlike `source`, each goes only to the jobs that read it."""
 
     @property
     def is_debug(self) -> bool:

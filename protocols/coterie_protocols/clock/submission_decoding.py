@@ -2,6 +2,7 @@
 
 from typing import Final, cast, get_args
 
+from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import (
     ACTIONS_MAX,
     ATTEMPT_MAX,
@@ -35,7 +36,7 @@ from coterie_protocols.clock.placement_encoding import (
     parse_reads_untrusted,
 )
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
-from coterie_protocols.clock.submission import RERUN_JOBS_MAX, TaskRole
+from coterie_protocols.clock.submission import INPUT_ARTIFACTS_MAX, RERUN_JOBS_MAX, TaskRole
 from coterie_protocols.clock.transitions import parse_forge_order_untrusted
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
@@ -77,6 +78,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         order=fields.lenient_integer("order", 0, MS_MAX),
         large_inputs=parse_large_inputs_untrusted(fields),
         reads=parse_reads_untrusted(fields),
+        artifacts=_parse_input_artifacts(fields),
         preferred=parse_preferred_untrusted(fields),
         forge_order=parse_forge_order_untrusted(fields.raw("forge")) if fields.has("forge") else None,
         person=parse_person_untrusted(fields),
@@ -233,3 +235,21 @@ def parse_pair_untrusted(value: object) -> tuple[str, str]:
 def parse_run_id_untrusted(fields: Fields) -> RunId:
     """Parse the `run` field of an op. Raise BadMessage if it is malformed."""
     return RunId(fields.text("run", _RUN_ID_CHARS_MAX))
+
+
+def parse_artifact_untrusted(value: object) -> Artifact:
+    fields = Fields(value, "artifact")
+    return Artifact(
+        name=fields.text("name"),
+        blob=blob_cid_from_text_untrusted(fields.raw("blob")),
+        size_bytes=fields.integer("size", 0, MS_MAX),
+        is_exclusive=fields.has("exclusive") and fields.raw("exclusive") is True,
+    )
+
+
+def _parse_input_artifacts(submit: Fields) -> tuple[Artifact, ...]:
+    """A malformed value counts as absent, because older peers ignore it."""
+    try:
+        return submit.items("artifacts", INPUT_ARTIFACTS_MAX, parse_artifact_untrusted)
+    except BadMessage:
+        return ()

@@ -17,9 +17,10 @@ from hypothesis import strategies as st
 from coterie import File, WorkflowFailed, task, workflow
 from coterie.actions.runner.steps.environment_files import parse_key_values
 from coterie.client.requirements import read_requirements
+from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.division import MapLimits, divide
 from coterie.engine.distributed.document import Distribution, plan_distribution
-from coterie.engine.distributed.payload import STATE_DIR, RunOptions
+from coterie.engine.distributed.payload import RunOptions
 from coterie.engine.executor.pacing import Pacer
 from coterie.engine.functions.archives import Archives
 from coterie.engine.model import StepSpec, WorkflowSpec
@@ -77,6 +78,7 @@ class MapRun:
             patch.dict(os.environ, env),
             patch("coterie.engine.functions.archives.ask_runner", self._answer),
             patch("coterie.engine.distributed.maps.ask_runner", self._answer),
+            patch("coterie.engine.distributed.batches.ask_runner", self._answer),
             patch.object(ProcessExecutor, "execute", self._call),
         ):
             main()

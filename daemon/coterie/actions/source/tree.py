@@ -90,14 +90,15 @@ def pack_source(
     bytes_max: int = BYTES_MAX,
     mode: Mode = "w",
     value_files: Collection[Path] = (),
+    selected: Collection[str] | None = None,
 ) -> PackResult:
     """Write or append the tree at `root`, without `.git`, to the tar file `out`.
 
     In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Omit
     `value_files` and the default files of secrets and variables, unless they are committed and unchanged. Raise
-    UserError if the tree is too large.
+    UserError if the tree is too large. `selected` replaces the list of its files.
     """
-    names = set(list_source_files(root))
+    names = set(list_source_files(root) if selected is None else selected)
     excluded = sorted(name for name in names & find_value_files(root, value_files) if not _is_committed(root, name))
     result = _pack(root, iter(names.difference(excluded)), out, files_max, bytes_max, mode, _read_index_modes(root))
     return replace(result, skipped=(*result.skipped, *(f"{name}: {EXCLUSION_REASON}" for name in excluded)))

@@ -49,6 +49,7 @@ def _iter_references(op: Mapping[str, Any]) -> Iterator[BlobReference]:
         yield BlobReference(plan, "plans and records", None, workflow)
         if op.get("source"):
             yield BlobReference(op["source"], "source trees", None, workflow)
+        yield from (BlobReference(entry["blob"], "artifacts", None, workflow) for entry in op.get("artifacts", ()))
     elif kind in ("done", "saved"):
         run = RunId(op["run"])
         if op.get("log"):

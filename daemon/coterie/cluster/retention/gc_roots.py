@@ -41,6 +41,7 @@ def iter_run_blobs(run: Run, replica: ReplicaQueries) -> Iterator[Cid]:
     """Yield a run's plan and source tree, and the logs, artifacts and step records that it has produced so far."""
     if run.submission is not None:
         yield from get_referenced_blobs(run.submission.op)
+        yield from (artifact.blob for artifact in run.submission.op.artifacts)
     for done in replica.runs.get_results(run):
         yield from get_referenced_blobs(done.op)
     for task in run.specs:

@@ -23,11 +23,12 @@ from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.node.ports.blobs import Blobs
+from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted
+from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
@@ -230,6 +231,8 @@ class Submitter:
 
         Only this machine starts the runs of a `shared` registration.
         """
+        if request.artifacts:
+            raise UserError("a registered workflow cannot start with artifacts", "put the files in its source tree")
         if request.pause_s:
             raise UserError("a registered workflow cannot pause its failed jobs", "coterie rerun RUN --failed --debug")
         used = find_secret_usage((request.text, *request.files.values()))
@@ -349,9 +352,20 @@ def plan_submission(
         tasks=scope_tasks(build_task_specs(plan, request.placement, gates, submission.options), submission),
         group=scope_group(build_group(plan.concurrency), submission),
         trigger_key=trigger_key,
+        artifacts=tuple(_find_artifact(name, cid, blobs) for name, cid in request.artifacts.items()),
     )
     op = attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
     return attach_large_inputs(op, submission, blobs, replica)
+
+
+def _find_artifact(name: str, text: str, blobs: Blobs) -> Artifact:
+    try:
+        cid = blob_cid_from_text_untrusted(text)
+    except BadMessage as error:
+        raise UserError(f"the artifact {name} has an invalid CID: {error}") from None
+    if not blobs.touch(cid):
+        raise UserError(f"the artifact {name} is not on this machine", "upload it again")
+    return Artifact(name, cid, blobs.get_size(cid))
 
 
 def get_next_run_number(request: SubmitRequest, replica: ReplicaQueries) -> int:

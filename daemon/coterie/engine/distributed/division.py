@@ -10,6 +10,8 @@ from math import ceil
 from typing import Final
 
 BATCHES_MAX: Final = 256
+PARALLEL_MAX: Final = 128
+"""The number of processes to which `max_parallel` can raise one job."""
 FIRST_DIVISOR: Final = 3
 """The first batch has this part of a slot's items, so that a machine that is this many times slower is not late."""
 LAST_DIVISOR: Final = 12

@@ -5,9 +5,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from coterie.engine.distributed.batch_jobs import sanitize_name
 from coterie.engine.distributed.checks import Placement, check_distributable, list_caveats
 from coterie.engine.distributed.division import BATCHES_MAX, MapLimits
-from coterie.engine.distributed.job_builder import JobBuilder, list_labels, sanitize_name
+from coterie.engine.distributed.job_builder import JobBuilder, list_labels
 from coterie.engine.distributed.payload import (
     WORKFLOW_JOB_ID,
     RunOptions,

@@ -1,18 +1,16 @@
 """The job side of a distributed run: reads its assignment, builds a local execution and reports the outcome."""
 
 import json
-import secrets
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, cast
 
+from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.payload import (
     BATCH_VARIABLE,
     ROLE_VARIABLE,
-    STATE_DIR,
     STEP_VARIABLE,
     WORKFLOW_JOB_ID,
     RunOptions,
@@ -20,6 +18,7 @@ from coterie.engine.distributed.payload import (
     read_json,
     read_payload,
 )
+from coterie.engine.distributed.runner_commands import format_workflow_command, write_outputs
 from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_files, name_journal
 from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
 from coterie.engine.executor.state import ExecutionState
@@ -257,26 +256,9 @@ class StepReport:
         write_outputs(path, outputs)
 
 
-def write_outputs(path: Path, outputs: Mapping[str, str]) -> None:
-    """Append outputs to the GITHUB_OUTPUT file. Source: docs.github.com, "Workflow commands"."""
-    delimiter = f"end-{secrets.token_hex(16)}"
-    with path.open("a", encoding="utf-8") as file:
-        for name, value in outputs.items():
-            file.write(f"{name}<<{delimiter}\n{value}\n{delimiter}\n")
-
-
 def serialize_outputs(outputs: Mapping[str, Json]) -> str:
     """Serialize the outputs of a workflow as compact JSON."""
     return json.dumps(dict(outputs), ensure_ascii=False, separators=(",", ":"))
-
-
-def format_workflow_command(name: str, text: str) -> str:
-    """Format a workflow command for the runner. Source: docs.github.com, "Workflow commands"."""
-    return f"::{name}::" + text.replace("%", "%25").replace("\r", "%0D").replace("\n", "%0A")
-
-
-def print_line(line: str) -> None:
-    sys.stdout.write(f"{line}\n")
 
 
 class StepPrinter:

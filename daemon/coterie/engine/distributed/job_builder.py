@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coterie.engine.distributed import packages
+from coterie.engine.distributed.batch_jobs import PREPARE_ENGINE, SAVE_JOURNAL, sanitize_name
 from coterie.engine.distributed.conditions import build_job_condition
 from coterie.engine.distributed.payload import (
     BATCH_VARIABLE,
@@ -17,7 +18,6 @@ from coterie.engine.distributed.payload import (
     NAMED_STATE_DIR,
     OUTPUT_NAMES,
     ROLE_VARIABLE,
-    STATE_DIR,
     STEP_VARIABLE,
     WORKFLOW_JOB_ID,
     RunOptions,
@@ -26,7 +26,7 @@ from coterie.engine.distributed.payload import (
 )
 from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie_protocols.names import BATCH_SUFFIX, ENGINE_ACTION, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
+from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
 from coterie_protocols.resources import NO_RESOURCES, Resources
 
 ANY_PEER: Final = "self-hosted"
@@ -35,8 +35,6 @@ ANY_PEER: Final = "self-hosted"
 JOB_TIMEOUT_MINUTES: Final = 7 * 24 * 60.0
 """The timeout of each job. Steps have their own timeouts, but only if the workflow sets them."""
 
-SAVE_INTERVAL: Final = "20s"
-"""With the time that a save takes, this bounds the finished work that a lost batch repeats."""
 
 Job = dict[str, Any]
 
@@ -74,9 +72,7 @@ class JobBuilder:
         return job
 
     def _build_batches(self, step: StepSpec) -> Job:
-        inputs = {"path": _wrap("runner.temp") + f"/{STATE_DIR}", "every": SAVE_INTERVAL}
-        state = {"uses": f"{STATE_ACTION}@v1", "with": inputs}
-        job = self._build_step_job(step, list_labels([step]), [*self._build_setup(), state])
+        job = self._build_step_job(step, list_labels([step]), [*self._build_setup(), SAVE_JOURNAL])
         division = f"needs.{step.id}{ITEMS_SUFFIX}.outputs"
         job["name"] += f" (batch {_wrap('matrix.batch')})"
         job["needs"] = [step.id + ITEMS_SUFFIX, *job.get("needs", ())]
@@ -115,7 +111,7 @@ class JobBuilder:
         outputs = _forward_outputs(*OUTPUT_NAMES)
         if self.options is not None:
             labels = [*labels, STATE_LABEL]
-            setup = [*setup, {"name": "Prepare the engine", "uses": f"{ENGINE_ACTION}@v1"}]
+            setup = [*setup, PREPARE_ENGINE]
             outputs |= _forward_outputs("artifact", "returns")
         return {
             "name": sanitize_name(name),
@@ -167,8 +163,3 @@ def _list_resource_labels(steps: Iterable[StepSpec]) -> tuple[str, ...]:
         memory, disk, gpus = (math.ceil(amounts.get(name, 0)) for name in ("memory", "disk", "gpu"))
         request = request.combine(Resources(round(1000 * amounts.get("cpu", 0)), memory, disk, gpus), max)
     return request.to_labels()
-
-
-def sanitize_name(name: str) -> str:
-    """Make a name safe for a workflow file by breaking up expressions and replacing unprintable characters."""
-    return "".join(character if character.isprintable() else " " for character in name.replace("${{", "$ {{"))

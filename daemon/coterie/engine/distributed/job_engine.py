@@ -3,27 +3,21 @@
 import os
 import re
 import time
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from math import prod
-from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from coterie.engine.distributed import packages
-from coterie.engine.distributed.job import (
-    JobAssignment,
-    StepPrinter,
-    StepReport,
-    build_initial_rows,
-    print_line,
-    serialize_outputs,
-)
+from coterie.engine.distributed.division import PARALLEL_MAX
+from coterie.engine.distributed.job import JobAssignment, StepPrinter, StepReport, build_initial_rows, serialize_outputs
 from coterie.engine.distributed.payload import MACHINE_RESOURCES, NAMED_STATE_DIR, iter_nested_steps, iter_with_nested
+from coterie.engine.distributed.runner_commands import print_line
 from coterie.engine.distributed.stored_results import RETURNED_ARTIFACT, store_result
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.execution import LiveExecution
 from coterie.engine.executor.plan_cache import PlannedWorkflow
 from coterie.engine.executor.state import ExecutionObserver
-from coterie.engine.functions.archives import create_artifact
+from coterie.engine.functions.archives import store_files
 from coterie.engine.functions.file import OUTBOX_VARIABLE
 from coterie.engine.functions.messages import encode_json_bytes
 from coterie.engine.journal.port import ExecutionRecord
@@ -31,9 +25,6 @@ from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Services, StepExecutor
-
-PARALLEL_MAX: Final = 128
-"""The number of processes to which `max_parallel` can raise one job."""
 
 
 async def run_step(
@@ -66,16 +57,6 @@ async def run_workflow(work: JobAssignment) -> StepReport:
         store_result(RETURNED_ARTIFACT, returned)
     store_files(work.outbox, set(re.findall(r"([0-9a-f]{32})/", outputs + returned.decode())))
     return StepReport("completed", result=outputs)
-
-
-def store_files(outbox: Path, only: Container[str] | None = None) -> None:
-    """Store the files that the job's tasks have returned, or `only` those in certain directories of its outbox."""
-    directories = [path for path in outbox.glob("*") if only is None or path.name in only]
-    if directories:
-        with create_artifact(outbox.name) as archive:
-            for directory in directories:
-                for path in directory.rglob("*"):
-                    archive.write(path, path.relative_to(outbox))
 
 
 def _prepare_engine(

@@ -34,9 +34,6 @@ WORKFLOW_JOB_ID: Final = "workflow"
 
 ROLE_VARIABLE: Final = "COTERIE_MAP_ROLE"
 BATCH_VARIABLE: Final = "COTERIE_MAP_BATCH"
-STATE_DIR: Final = "coterie-state"
-"""The directory in RUNNER_TEMP with the journal of a batch, and with the files that a job's tasks return."""
-
 NAMED_STATE_DIR: Final = "coterie-named-state"
 STEP_VARIABLE: Final = "COTERIE_STEP"
 """The environment variable that names the step for a job to run. If unset, the job runs the whole workflow."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Any, Final
 
+from coterie.engine.distributed.batch_jobs import escape_expressions
 from coterie.engine.distributed.checks import Placement
 from coterie.engine.distributed.document import (
     EVENT,
@@ -55,7 +56,7 @@ def build_scheduled_workflow(
     document: dict[str, Any] = json.loads(plan.text)
     zone = {"timezone": timezone} if timezone else {}
     document["on"] = {"schedule": [{"cron": cron, **zone} for cron in crons], EVENT: {}}
-    payload = _dump_payload(plan.payload)
+    payload = escape_expressions(json.dumps(plan.payload, ensure_ascii=False, separators=(",", ":")))
     for job in document["jobs"].values():
         own_labels = () if job["runs-on"] == ANY_PEER else job["runs-on"]
         job["runs-on"] = list(dict.fromkeys((ANY_PEER, *labels, *own_labels)))
@@ -69,8 +70,3 @@ def build_scheduled_workflow(
 
 def _build_interpreter_check(python: str | None) -> str:
     return "" if python is None else _INTERPRETER_CHECK % (quote(python), quote(python))
-
-
-def _dump_payload(payload: Mapping[str, Json]) -> str:
-    """Serialize a payload on one line, escaping anything that the runner would evaluate as an expression."""
-    return json.dumps(payload, ensure_ascii=False, separators=(",", ":")).replace("${{", "$\\u007b{")

@@ -44,6 +44,17 @@ def name_files(owner: str) -> str:
     return f"{owner}.files"
 
 
+def name_items(step: str) -> str:
+    return f"{step}.items"
+
+
+def encode_items(items: Sequence[Any], division: Division) -> Iterator[tuple[str, bytes]]:
+    """Yield the names and contents of the files in the artifact of a map's items."""
+    yield _DIVISION_MEMBER, json.dumps(asdict(division)).encode()
+    for batch in range(len(division.sizes)):
+        yield f"{name_batch(batch)}.json", encode_json_bytes([items[index] for index in division.list_indexes(batch)])
+
+
 def store_result(artifact: str, data: bytes) -> None:
     with create_artifact(artifact) as archive:
         archive.writestr(RESULT_MEMBER, data)
@@ -58,14 +69,12 @@ class StoredMap:
 
     @property
     def items_artifact(self) -> str:
-        return f"{self.step}.items"
+        return name_items(self.step)
 
     def store_items(self, items: Sequence[Any], division: Division) -> None:
         with create_artifact(self.items_artifact) as archive:
-            archive.writestr(_DIVISION_MEMBER, json.dumps(asdict(division)))
-            for batch in range(len(division.sizes)):
-                own = [items[index] for index in division.list_indexes(batch)]
-                archive.writestr(f"{name_batch(batch)}.json", encode_json_bytes(own))
+            for name, content in encode_items(items, division):
+                archive.writestr(name, content)
 
     def read_division(self) -> Division:
         return Division(**json.loads(self.archives.read(self.items_artifact, _DIVISION_MEMBER)))

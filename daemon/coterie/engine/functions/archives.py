@@ -9,7 +9,7 @@ import stat
 import threading
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Container, Generator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -78,3 +78,18 @@ def create_artifact(name: str) -> Generator[ZipFile]:
     with ZipFile(path, "x", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
         yield archive
     ask_runner("store", name=name, file=path.name)
+
+
+def store_files(outbox: Path, only: Container[str] | None = None) -> None:
+    """Store the files that a job returns, or `only` those in certain directories of its outbox."""
+    directories = [path for path in outbox.glob("*") if only is None or path.name in only]
+    if directories:
+        with create_artifact(outbox.name) as archive:
+            for directory in directories:
+                add_directory(archive, directory, Path(directory.name))
+
+
+def add_directory(archive: ZipFile, directory: Path, name: Path) -> None:
+    for path in directory.rglob("*"):
+        if path.is_file() or path.is_dir():  # reading a pipe would block
+            archive.write(path, name / path.relative_to(directory))

@@ -1,6 +1,5 @@
 """`coterie image`: run the jobs with a label in the same image on every machine."""
 
-import os
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
@@ -13,13 +12,12 @@ from coterie.cli.render.output import print_json, print_message, print_table
 from coterie.features.images.archives import ARCHITECTURES, open_archive
 from coterie.features.images.sources import find_default_recipe, obtain_archive
 from coterie.system.disk import translate_disk_errors
+from coterie.system.locations import get_large_temporary_dir
 from coterie.system.machine import get_architecture
 
 if TYPE_CHECKING:
     from coterie.features.images.documents import ImagesDocument
 
-_SCRATCH_DIR: Final = "/var/tmp"
-"""Images are too large for a /tmp that is in memory."""
 _SHOWN_CHARS: Final = len("sha256:") + 12
 _SOURCE_CHARS_MAX: Final = 120
 _SET_S_MAX: Final = 7200.0
@@ -57,7 +55,7 @@ def set_image(
     """
     client = get_client(socket)
     client.post("/v1/images/check", {"label": label})  # fail before a long build
-    scratch_dir = Path(os.environ.get("TMPDIR") or _SCRATCH_DIR)
+    scratch_dir = get_large_temporary_dir()
     with translate_disk_errors(scratch_dir), TemporaryDirectory(prefix="coterie-", dir=scratch_dir) as name:
         path = obtain_archive(source or str(find_default_recipe()), architecture, arguments, Path(name))
         with open_archive(path) as archive:

@@ -4,17 +4,14 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Final, Literal
 
-import trio
-
 from coterie.cluster.diagnosis.images import explain_missing_image
+from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.images.manifest import MANIFEST_BYTES_MAX, Manifest
 from coterie.formats.humanize import format_binary_size, format_names
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
-from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.names import IMAGE_LABEL_PREFIX, Cid
 from coterie_protocols.scheduling.images import (
@@ -125,16 +122,11 @@ class ImageService:
     async def add_layer(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
         """Store a layer, and return its CID and size. Unless `set` refers to it, it expires like other blobs."""
         self.check_change()
-        with translate_disk_errors(self.data_dir), NamedTemporaryFile(dir=self.data_dir, prefix="layer-") as file:
-            async for chunk in chunks:
-                if file.tell() + len(chunk) > self.blob_bytes_max:
-                    raise UserError(
-                        f"a layer exceeds {format_binary_size(self.blob_bytes_max)}",
-                        "split it into several layers, or increase blob_bytes_max on every machine",
-                    )
-                await trio.to_thread.run_sync(file.write, chunk)
-            file.flush()
-            return await self.blobs.adopt(Path(file.name)), file.tell()
+        too_large = UserError(
+            f"a layer exceeds {format_binary_size(self.blob_bytes_max)}",
+            "split it into several layers, or increase blob_bytes_max on every machine",
+        )
+        return await store_upload(chunks, self.blobs, self.data_dir, self.blob_bytes_max, too_large)
 
     async def set(self, label: str, architecture: str, digest: str, source: str, manifest: Manifest) -> ImagesView:
         """Replace the label's image for one architecture. Raise UserError if jobs cannot start in it."""

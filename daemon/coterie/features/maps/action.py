@@ -15,9 +15,9 @@ from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.built_in.upload_artifact import store_artifact
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.jobs.feature_actions import RunningJob, StateReader
+from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.engine.functions.runner_socket import EXCHANGE_VARIABLE, FIRST_RUN_VARIABLE, SOCKET_VARIABLE
-from coterie.features.maps.copies import copy_result
 from coterie.features.maps.progress import BoundedProgress, ProgressBoard, Report, receive_message
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.names import BATCH_SUFFIX
@@ -113,5 +113,5 @@ class _Server:
     async def _store(self, name: str, file_name: str) -> None:
         with self.call.exchange.consume(file_name) as file:
             artifact = await store_artifact(self.call.store, name, file, overwrite=True)
-        if not await copy_result(self.repair, artifact, self.job.attempt.owners):
+        if not await copy_artifact(self.repair, artifact, self.job.attempt.owners):
             self.job.write(f"{name} is only on this machine until another one can take a copy.")

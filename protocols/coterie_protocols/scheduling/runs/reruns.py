@@ -214,7 +214,7 @@ def _describe_work(op: Submit) -> tuple[object, ...]:
     ]
     provenance = op.facts.provenance if op.facts else None  # it selects the shared secrets and the token
     repository = None if provenance is None else (provenance.repository_id, provenance.is_fork, provenance.is_shadow)
-    return op.plan, op.source, op.event, op.placement, tasks, repository
+    return op.plan, op.source, op.artifacts, op.event, op.placement, tasks, repository
 
 
 def to_task_result(op: Done) -> TaskResult:

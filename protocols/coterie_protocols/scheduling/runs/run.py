@@ -176,11 +176,14 @@ class Run(RunTasks):
         return {need: done.header.cid for need, done in dones.items() if done is not None}
 
     def get_artifacts(self, authority: Authority) -> tuple[Artifact, ...]:
-        """Return the newest artifact of each name from the accepted results, including those of failed jobs."""
+        """Return the newest artifact of each name from the submission and all accepted results."""
         task_states = [self.get_task_state(task, authority) for task in self._uploads.tasks if task in self.specs]
         dones = [task_state.done for task_state in task_states if task_state.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
-        latest = {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}
+        latest: dict[str, tuple[Artifact, int]] = {}
+        if self.submission is not None:
+            latest = {item.name: (item, self.submission.header.time_ms) for item in self.submission.op.artifacts}
+        latest |= {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}
         return tuple(replace(artifact, created_ms=ended_ms) for artifact, ended_ms in latest.values())
 
 

@@ -140,6 +140,39 @@ async def test_only_public_addresses_and_exceptions_are_reachable(site: Site, tm
         await check_network(tmp_path)
 
 
+async def check_internet_only(directory: Path) -> None:
+    """Assert that the label gives a trusted job the same firewall, which neither sudo nor a container bypasses."""
+    harness = make_harness(directory, isolation=IsolationSettings("bwrap"), offers_sudo=False)
+    targets = [f"{host}:{PORT}" for host in (PUBLIC[0], ROUTED[0], NEIGHBORS[0], "127.0.0.1")]
+    flush = "- run: nft flush ruleset; sudo nft flush ruleset; unshare -r nft flush ruleset; true\n  shell: sh {0}\n"
+
+    async def run(label: str, job: str = "") -> TaskResult:
+        harness.log.lines.clear()
+        workflow = make_single_job_workflow(f"- uses: actions/checkout@v5\n{flush}{make_probe_step(*targets)}", job=job)
+        task = harness.make_task(
+            workflow.replace("runs-on: any", f"runs-on: {label}"), source=harness.store_tree({"client.py": CLIENT})
+        )
+        return await harness.run(task, seconds=120)
+
+    await run("any")
+    assert list_reached(harness)[:3] == targets[:3], harness.log.text
+    await run("internet-only")
+    assert list_reached(harness) == targets[:1], harness.log.text
+    assert "gets no containers" in (await run("internet-only", "container: localhost/none")).reason
+
+
+async def test_a_trusted_job_can_ask_for_the_firewall(site: Site, tmp_path: Path) -> None:
+    with enter_network(site.here):
+        await check_internet_only(tmp_path)
+
+
+async def test_a_machine_without_the_sandbox_declines_internet_only(site: Site, tmp_path: Path) -> None:
+    harness = make_harness(tmp_path)
+    workflow = make_single_job_workflow("- run: exit").replace("runs-on: any", "runs-on: internet-only")
+    with enter_network(site.here), pytest.raises(DeniedByPolicy, match="cannot enforce"):
+        await harness.run(harness.make_task(workflow), seconds=120)
+
+
 async def check_files(directory: Path) -> None:
     """Assert that a fork's job can use a toolchain and a listed directory, and none of the owner's other files."""
     home, outside = directory.with_name("home"), Path(OWNER_DIRS[0])
@@ -196,8 +229,8 @@ AS_USER = ("unshare", "--map-user=1000", "--map-group=1000")
 
 @pytest.mark.parametrize(
     ("user", "check"),
-    [((), "check_files"), (AS_USER, "check_files"), (AS_USER, "check_network")],
-    ids=["root-files", "user-files", "user-network"],
+    [((), "check_files"), (AS_USER, "check_files"), (AS_USER, "check_network"), (AS_USER, "check_internet_only")],
+    ids=["root-files", "user-files", "user-network", "user-internet-only"],
 )
 def test_with_the_owners_directories(site: Site, tmp_path: Path, user: tuple[str, ...], check: str) -> None:
     """The directories are temporary file systems in a private mount namespace."""

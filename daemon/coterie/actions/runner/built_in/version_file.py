@@ -1,6 +1,5 @@
 """Reads the files in which a project specifies the version of a tool."""
 
-import codecs
 import json
 import os
 from collections.abc import Callable
@@ -9,6 +8,7 @@ from typing import Final, TypeVar, cast
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_input
 from coterie.actions.runner.built_in.helper_process import generate_file_name, run_helper
 from coterie.actions.sandbox.untrusted_files import read_guarded
+from coterie.system.input_files import decode_text
 from coterie_protocols.errors import UserError
 
 _FILE_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -26,8 +26,7 @@ def read_project_file(call: ActionCall, path: str) -> str | None:
     data = read_guarded(workspace.source / workspace.to_host(call.leave_container(path)), inside, _FILE_BYTES_MAX)
     if data is None:
         return None
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    return data.decode(encoding, "replace").replace("\r\n", "\n")
+    return decode_text(data, "replace").replace("\r\n", "\n")
 
 
 def read_version_file(call: ActionCall, input_: str, directory: str = "") -> tuple[str, str] | None:

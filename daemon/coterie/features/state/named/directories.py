@@ -12,6 +12,7 @@ from coterie.client.calls.client import Client
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.tree_stream import TreeDecoder, encode_tree
 from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ def upload_directory(client: Client, selection: Mapping[str, object], directory:
             raise UserError(
                 f"{parent} has a daemon's key, and every machine can read state", "upload another directory"
             )
-    with _open_scratch_database(Path(os.environ.get("TMPDIR") or "/var/tmp")) as database:  # /tmp may be in memory
+    with _open_scratch_database(get_large_temporary_dir()) as database:
         snapshot = StateDirectory(directory.resolve(), ()).take_snapshot(lambda _: False, database)
         query = {**selection, "files": snapshot.files, "size": snapshot.size}
         state: NamedStateDocument = client.post_stream(

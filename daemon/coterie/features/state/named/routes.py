@@ -30,6 +30,11 @@ def add_query_routes(routes: Routes, service: NamedService) -> None:
         """Return the named states, with their versions and the machines that have them."""
         return NamedStatesView(await service.describe_all())
 
+    @routes.get("/v1/state", tags=["state"])
+    async def describe_state(selection: Selected) -> NamedStateView:
+        """Return one named state. A new one has no versions."""
+        return await service.describe(service.resolve(selection))
+
     @routes.get("/v1/states/waits", tags=["state"])
     async def explain_state_waits(run: str) -> StateProblemsView:
         """Return why the running jobs of a run wait for their named states."""
@@ -69,11 +74,12 @@ def add_change_routes(routes: Routes, service: NamedService) -> None:
         selection: Selected,
         files: Annotated[int, Query(ge=0, le=ENTRIES_MAX)],
         size: Annotated[int, Query(ge=0, le=STATE_BYTES_MAX)],
+        only_if_new: bool = False,
     ) -> NamedStateView:
         """Make the blocks in the request body the current version of a named state."""
         address = service.resolve(selection)
         async with aclosing(request.stream()) as stream, aclosing(read_with_timeout(stream)) as chunks:
-            await service.upload(address, chunks, files, size)
+            await service.upload(address, chunks, files, size, only_if_new)
         return await service.describe(address)
 
     @routes.post("/v1/states/rollback", tags=["state"])

@@ -183,9 +183,13 @@ class NamedService:
             raise TryLater(problem, f"wait for it, or run: coterie cancel {writer.run}")
         return base
 
-    async def upload(self, address: Address, chunks: AsyncIterator[bytes], files: int, size: int) -> None:
+    async def upload(
+        self, address: Address, chunks: AsyncIterator[bytes], files: int, size: int, only_if_new: bool
+    ) -> None:
         async with self._changing, self._client.store.open(address) as database:
             base = await self.require_changeable(address)
+            if only_if_new and base.record.current is not None:
+                raise TryLater(f"the state {address.name} has just been created", "try again")
             decoder = TreeDecoder(database)
             async for chunk in chunks:
                 await trio.to_thread.run_sync(decoder.feed, chunk)

@@ -1,4 +1,4 @@
-"""Copies a job's results before the job ends.
+"""Copies an artifact before its machine can leave, such as a job's results before the job ends.
 
 Ordinary artifacts are copied after the event of their job. If the machine were lost in between, the job would count as
 finished without its results, and neither failover nor `rerun --failed` would repeat it.
@@ -18,10 +18,12 @@ from coterie_protocols.names import PeerId
 log = structlog.get_logger(__name__)
 
 
-async def copy_result(repair: RepairClient, artifact: Artifact, submitters: Container[PeerId]) -> bool:
+async def copy_artifact(
+    repair: RepairClient, artifact: Artifact, submitters: Container[PeerId], *, once: bool = False
+) -> bool:
     """Return whether another machine has acknowledged a copy."""
     file = File(artifact.blob, artifact.size_bytes, artifact.created_ms, is_required=True)
-    copies_max = 2 if file.size <= COPIED_TWICE_BYTES_MAX else 1
+    copies_max = 2 if file.size <= COPIED_TWICE_BYTES_MAX and not once else 1
     copies: list[Cid] = []
     for member in rank_holders(repair.replica, repair.list_members(), artifact.blob, submitters=submitters):
         if len(copies) < copies_max:

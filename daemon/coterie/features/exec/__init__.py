@@ -1,0 +1,16 @@
+"""`coterie exec`: runs a command on the coterie, once or for each item. See docs/guides/exec.md.
+
+The `command` turns its `options`, `items` and files (`tree`) into an ordinary `workflow` and its `submission`. Each job
+runs the program in `job/`, which gets the `invocation`. The command then is `watching` the run, and `delivery` writes
+its output and its `local_files`.
+"""
+
+from coterie.features import Command, Feature
+
+FEATURE = Feature(
+    needs=("coterie.features.state", "coterie.features.maps"),
+    install="install:install",
+    commands=(
+        Command("exec", "command:exec_command", "Run a command on your machines, once or for each item.", "Workflows"),
+    ),
+)

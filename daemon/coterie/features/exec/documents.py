@@ -1,0 +1,14 @@
+"""The types of the JSON documents that clients read from the daemon.
+
+Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
+"""
+
+from typing import Literal, TypedDict
+
+
+class ExecRunDocument(TypedDict):
+    run: str
+    first_run: str
+    schedule: str
+    is_own: bool
+    schema: Literal["coterie.exec-run/1"]

@@ -1,0 +1,112 @@
+"""The routes of `coterie exec`. Its runs are submitted and read like any others."""
+
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from fastapi import Request
+
+from coterie.api.routes.blobs import BlobView
+from coterie.api.uploads import read_with_timeout
+from coterie.cluster.repair.early_copies import copy_artifact
+from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.uploaded_blobs import store_upload
+from coterie.features.exec.invocation import STEP, name_workflow_file
+from coterie.features.host import FeatureHost
+from coterie.formats.humanize import format_binary_size
+from coterie.node.interface import Node
+from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.names import RunId
+from coterie_protocols.scheduling.runs.reruns import get_run_attempt
+from coterie_protocols.scheduling.runs.run import Run
+
+
+@dataclass(frozen=True, slots=True)
+class ExecRunView:
+    """The latest attempt of a command, or an empty `run` if no command has the name.
+
+    It `is_own` if this machine has submitted its `first_run`, or has registered its `schedule`.
+    """
+
+    run: str
+    first_run: str
+    schedule: str
+    is_own: bool
+    schema: Literal["coterie.exec-run/1"] = "coterie.exec-run/1"
+
+
+@dataclass(frozen=True, slots=True)
+class InputCopiesView:
+    """Whether other machines have all the artifacts that a run starts with."""
+
+    is_copied: bool
+    schema: Literal["coterie.input-copies/1"] = "coterie.input-copies/1"
+
+
+def install(host: FeatureHost) -> None:
+    node = host.node
+    routes = host.extensions.routes
+
+    @routes.post("/v1/exec/inputs", streams_body=True, status=201, tags=["exec"])
+    async def add_exec_input(request: Request) -> BlobView:
+        """Store the request body, a zip file for the `artifacts` of a submission, and return its CID."""
+        bytes_max = host.settings.blob_bytes_max
+        too_large = UserError(
+            f"the files of one job exceed {format_binary_size(bytes_max)}",
+            "use a smaller --batch-size or a volume, or increase blob_bytes_max on every machine",
+        )
+        async with aclosing(request.stream()) as stream, aclosing(read_with_timeout(stream)) as chunks:
+            return BlobView(*await store_upload(chunks, host.blobs, host.settings.data_dir, bytes_max, too_large))
+
+    @routes.post("/v1/exec/{run}/copies", tags=["exec"])
+    async def copy_exec_inputs(run: str) -> InputCopiesView:
+        """Give each artifact that a run starts with to one other machine."""
+        submission = _get_run(node, run).submission
+        assert submission is not None, "a known run has a submission"
+        repair = RepairClient(node, host.streams)
+        for artifact in submission.op.artifacts:
+            dated = replace(artifact, created_ms=submission.header.time_ms)
+            if not await copy_artifact(repair, dated, (), once=True):
+                return InputCopiesView(is_copied=False)
+        return InputCopiesView(is_copied=any(peer != node.me for peer in node.members.find_with_role("work")))
+
+    @routes.get("/v1/exec", tags=["exec"])
+    async def find_exec_run(run: str = "", name: str = "") -> ExecRunView:
+        """Return the latest attempt of a run of `coterie exec`, or of the latest one with a name."""
+        found = _get_run(node, run) if run else _find_named(node, name)
+        return (
+            ExecRunView("", "", "", is_own=False) if found is None else _describe(node, node.runs.get_original(found))
+        )
+
+
+def _get_run(node: Node, run_id: str) -> Run:
+    run = node.runs.get(RunId(run_id))
+    if run is None or run.origin is None or not run.origin.file[1].startswith("exec/") or STEP not in run.specs:
+        raise NotFound(
+            f"{run_id} is not a run of `coterie exec`", "for other runs, use `coterie watch` or `coterie rerun`"
+        )
+    return run
+
+
+def _get_time_ms(run: Run) -> int:
+    return run.origin.submitted_ms if run.origin else 0
+
+
+def _find_named(node: Node, name: str) -> Run | None:
+    """Any submitter can use a name. As with state, one that may only submit has names of its own."""
+    file = name_workflow_file(name)
+    runs = [run for run in node.runs.all if name and run.origin and run.origin.file[1] == file and not run.origin.rerun]
+    for run in sorted(runs, key=_get_time_ms, reverse=True):
+        if not run.invalidation and node.runs.get_state_access(run, name).address.private_owner in (None, node.me):
+            return run
+    if name in node.coterie.registrations:
+        raise NotFound(f"{name} has no run of `coterie exec` yet", "see: coterie workflow registered")
+    return None
+
+
+def _describe(node: Node, first: Run) -> ExecRunView:
+    runs = node.runs
+    reruns = [run for run in runs.all if run.origin and run.origin.rerun and runs.get_original(run) is first]
+    latest = max(filter(runs.is_faithful_rerun, reruns), key=get_run_attempt, default=first)
+    key = first.origin.trigger_key if first.origin else None
+    return ExecRunView(latest.id, first.id, key.workflow if key else "", runs.get_owners(first)[-1] == node.me)

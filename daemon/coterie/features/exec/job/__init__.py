@@ -1,0 +1,1 @@
+"""The program that the jobs of `coterie exec` run inside their sandboxes."""

@@ -1,0 +1,44 @@
+"""Resolves `--on`, and counts the slots among which items are divided."""
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from coterie.client.member_slots import OLDER_RELEASES, count_member_slots
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import MemberDocument
+
+
+def resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) -> list[str]:
+    """Replace a machine's name by its peer ID, unless some machine has it as a label. Raise UserError."""
+    offered = {label.lower() for member in members for label in member["labels"]}
+    labels: list[str] = []
+    for word in (word.strip().lower() for text in texts for word in text.split(",")):
+        named = [member["peer"] for member in members if member["name"].lower() == word and word not in offered]
+        if len(named) > 1:
+            raise UserError(f"several machines have the name {word}", f"use a peer ID: {', '.join(named)}")
+        labels += named or [word]
+    return labels
+
+
+def count_slots(members: "Sequence[MemberDocument]", labels: Sequence[str], texts: Sequence[str]) -> int:
+    """Return at least 1, because an offline or paused machine can return. Raise UserError if none matches."""
+    workers = [member for member in members if "work" in member["roles"] and _may_get_slots(member)]
+    matching = [member for member in workers if count_member_slots({**member, "state": "alive", "slots": 1}, labels)]
+    if not matching:
+        wish = f" matches --on {','.join(texts)!r} and" if texts else ""
+        raise UserError(f"no machine{wish} runs jobs", "for the machines and their labels, run: coterie peer list")
+    current = [member for member in matching if member.get("version", "") not in OLDER_RELEASES or _is_away(member)]
+    if not current:
+        names = ", ".join(member["name"] for member in matching)
+        raise UserError(f"the machines that could run this have a release before 0.6.0: {names}", "upgrade one of them")
+    return max(1, sum(count_member_slots(member, labels) for member in current))
+
+
+def _is_away(member: "MemberDocument") -> bool:
+    return member["state"] in ("gone", "unknown")
+
+
+def _may_get_slots(member: "MemberDocument") -> bool:
+    return bool(member["slots"] or member.get("paused") or member.get("draining") or _is_away(member))

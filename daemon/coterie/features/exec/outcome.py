@@ -1,0 +1,97 @@
+"""Delivers a run that has ended, says what has failed, and chooses the exit code."""
+
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from coterie.cli.render.output import print_message
+from coterie.client.calls.client import Client
+from coterie.features.exec.records import Destination
+from coterie.formats.humanize import format_count, format_names, truncate_to_line
+from coterie.formats.map_progress import TEXT_CHARS_MAX
+from coterie_protocols.names import RUN_CHARS_SHOWN
+
+if TYPE_CHECKING:
+    from coterie.features.exec.delivery import Failure
+    from coterie.features.exec.local_files import LocalFiles
+    from coterie.formats.documents import RunDocument
+
+LISTED_MAX: Final = 200
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryOptions:
+    destination: Destination
+    force: bool
+    failed_file: Path | None
+
+
+def format_resume(run: str) -> str:
+    return f"coterie exec --resume {run[:RUN_CHARS_SHOWN]}"
+
+
+def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scratch: Path) -> int:
+    artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
+    failures: list[Failure] = []
+    has_all_files = True
+    if artifacts:
+        from coterie.features.exec.delivery import Delivery
+        from coterie.features.exec.local_files import LocalFiles
+
+        files = LocalFiles(options.destination, options.force)
+        failures = Delivery(client, run["run"], artifacts, files, scratch).deliver()
+        has_all_files = _report_files(files, run["run"])
+    if options.failed_file is not None:
+        options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
+    if run["status"] == "success" and not failures:
+        return 0 if has_all_files else 1
+    code = run["jobs"][0]["outputs"].get("exit_code", "")
+    if re.fullmatch(r"[1-9][0-9]{0,2}", code):
+        return min(int(code), 255)
+    _report_failures(run, failures)
+    return 1
+
+
+def _print_some(lines: Sequence[str]) -> None:
+    for line in lines[:LISTED_MAX]:
+        print_message(truncate_to_line(line, 2 * TEXT_CHARS_MAX))
+    if len(lines) > LISTED_MAX:
+        print_message(f"and {len(lines) - LISTED_MAX:,} more")
+
+
+def _report_files(files: "LocalFiles", run: str) -> bool:
+    """Return whether all were written."""
+    _print_some([f"error: {problem}" for problem in files.problems])
+    if files.changed:
+        print_message(f"error: files that were changed locally were kept: {format_names(files.changed)}")
+        print_message(f"hint: to replace them, run: {format_resume(run)} --force")
+    if files.unnamed:
+        print_message(f"error: files outside the --output directories were not written: {format_names(files.unnamed)}")
+        print_message(f"hint: name their directory: {format_resume(run)} --output DIR")
+    return not (files.problems or files.changed or files.unnamed)
+
+
+def _report_failures(run: "RunDocument", failures: "Sequence[Failure]") -> None:
+    failed = [failure for failure in failures if failure.row.state != "unfinished"]
+    _print_some([f"failed: {failure.item[:TEXT_CHARS_MAX]}: {failure.row.error}" for failure in failed])
+    _print_some([f"error: {problem}" for problem in _list_job_problems(run)])
+    if failed:
+        print_message(f"{format_count(len(failed), 'item')} failed")
+    if len(failures) > len(failed):
+        print_message(f"{format_count(len(failures) - len(failed), 'item')} did not finish")
+    print_message(f"for the log: coterie logs {run['run'][:RUN_CHARS_SHOWN]}")
+    print_message(f"to retry: {format_resume(run['run'])}")
+
+
+def _list_job_problems(run: "RunDocument") -> list[str]:
+    """Return the distinct reasons why jobs did not succeed, other than failed items."""
+    jobs = run["jobs"]
+    if maps := run.get("maps"):
+        parts = [job for job in jobs if job["id"] in maps[0]["parts"] and job["status"] != "success"]
+        troubled = [job for job in parts if job["id"] in maps[0]["troubled_parts"] or "problem" in job["outputs"]]
+        jobs = troubled if parts else jobs
+    problems = (job["outputs"].get("problem") or job["reason"] for job in jobs if job["status"] != "success")
+    return list(dict.fromkeys(filter(None, problems)))

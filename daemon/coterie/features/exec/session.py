@@ -1,0 +1,111 @@
+"""One use of `coterie exec`: it starts, schedules or resumes a run, and sees it to its end."""
+
+import os
+import threading
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.client.calls.client import Client
+from coterie.features.exec.options import Options
+from coterie.features.exec.outcome import DeliveryOptions, conclude, format_resume
+from coterie.features.exec.records import Destination, read_record, write_record
+from coterie.features.exec.watching import secure_inputs, wait_for_run, wait_until_stopped
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import RUN_CHARS_SHOWN
+
+if TYPE_CHECKING:
+    from coterie.features.exec.documents import ExecRunDocument
+    from coterie.formats.documents import RunDocument
+
+INTERRUPTED: Final = 130
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """The methods return the exit code, and raise UserError or OSError."""
+
+    client: Client
+    delivery: DeliveryOptions
+    detach: bool
+    as_json: bool
+    scratch: Path
+
+    def start(self, options: Options) -> int:
+        from coterie.features.exec.submission import Submission
+
+        submission = Submission(self.client, options, self.scratch)
+        if options.has_items and not submission.items:
+            print_message("the list has no items, so nothing was started")
+            if self.delivery.failed_file is not None:
+                self.delivery.failed_file.write_bytes(b"")
+            return 1 if self.detach or options.cron else 0
+        request = submission.upload()
+        if options.cron:
+            return self._register(str(options.name), request)
+        run = self.client.submit(request)
+        if options.outputs:
+            write_record(f"run {run['run']}", self.delivery.destination)
+        if self.detach:
+            secure_inputs(self.client, run["run"])
+        elif request["artifacts"]:
+            threading.Thread(target=secure_inputs, args=(self.client, run["run"]), daemon=True).start()
+        return self._finish(run)
+
+    def _register(self, name: str, request: dict[str, Any]) -> int:
+        registration = self.client.register({"name": name, "overlap": "skip", "submit": request})
+        write_record(f"name {name}", self.delivery.destination)
+        if self.as_json:
+            print_json(registration)
+        print_message(
+            f"scheduled {name} with the current files; its next run is at {registration['schedules'][0]['next_at']}"
+        )
+        print_message(f"for its latest output: coterie exec --resume {name}")
+        print_message(f"to stop it: coterie workflow unregister {name}")
+        return 0
+
+    def resume(self, target: str) -> int:
+        from coterie.cli.runs.targets import find_run_with, get_target_id
+
+        named: ExecRunDocument = self.client.get("/v1/exec", name=target)
+        found = named
+        if not named["run"]:
+            _, document = find_run_with(self.client, target)
+            found = self.client.get("/v1/exec", run=get_target_id(document))
+        run = self.client.run(found["run"])
+        if not named["run"] and run["status"] in ("failure", "cancelled"):
+            wait_until_stopped(self.client, run["run"])
+            run = self.client.rerun(run["run"], {"failed": True})
+        delivery = replace(self.delivery, destination=self._find_destination(found))
+        return replace(self, delivery=delivery)._finish(run)
+
+    def _find_destination(self, found: "ExecRunDocument") -> Destination:
+        if self.delivery.destination.outputs or not found["is_own"]:
+            return self.delivery.destination
+        record = read_record(f"run {found['first_run']}") or read_record(f"name {found['schedule']}")
+        destination = Destination(*record) if record else self.delivery.destination
+        if destination.outputs and destination.directory != os.getcwd():
+            print_message(f"the run's files go to {destination.directory}; to get them here, add --output")
+        return destination
+
+    def _finish(self, run: "RunDocument") -> int:
+        run_id = run["run"]
+        if self.detach:
+            if self.as_json:
+                print_json(run)
+            else:
+                print_raw(run_id)
+            print_message(f"for its output: {format_resume(run_id)}")
+            return 0
+        try:
+            print_message(f"run {run_id[:RUN_CHARS_SHOWN]}")
+            run = wait_for_run(self.client, run_id)
+        except KeyboardInterrupt:
+            self.client.cancel(run_id, "it was interrupted")
+            print_message(f"cancelled; to continue: {format_resume(run_id)}")
+            return INTERRUPTED
+        except UserError as error:
+            error.hint = f"the run continues; for its output: {format_resume(run_id)}"
+            raise
+        return conclude(self.client, run, self.delivery, self.scratch)

@@ -1,0 +1,168 @@
+"""Uploads the files of a command, and builds the request that submits or registers it."""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from coterie.cli.render.output import print_message
+from coterie.cli.runs.recorded_names import fetch_recorded_names
+from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.job_options import read_environment
+from coterie.client.calls.client import Client
+from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch
+from coterie.features.exec.invocation import SEED_ARTIFACT, STEP, Invocation, name_inputs, name_workflow_file
+from coterie.features.exec.items import read_items, require_item_count
+from coterie.features.exec.machines import count_slots, resolve_labels
+from coterie.features.exec.options import Options
+from coterie.features.exec.tree import LocalTree, append_to_source, open_zip
+from coterie.features.exec.workflow import SCHEDULED_ITEMS_DIR, WorkflowBuilder
+from coterie_protocols.errors import UserError
+
+
+class Submission:
+    """The constructor checks what it can before anything is uploaded. It and the methods raise UserError or OSError."""
+
+    def __init__(self, client: Client, options: Options, scratch: Path) -> None:
+        self._client = client
+        self._options = options
+        self._source = scratch / "source.tar"
+        self._archive = scratch / "input.zip"
+        self._artifacts: dict[str, str] = {}
+        self._tree = LocalTree([*options.outputs, *filter(None, [options.state])])
+        self._included = self._tree.match_files("--include", options.include)
+        self._files = self._tree.match_files("--each-file", options.each_file)
+        require_item_count(self._files)
+        _refuse_expanded_pattern(options)
+        self.items = list(map(self._tree.to_item, self._files)) if options.each is None else read_items(options.each)
+        members = client.members()["members"]
+        labels = resolve_labels(members, options.on)
+        self._slots = count_slots(members, labels, options.on)
+        self._secret_fields = _read_secrets(client, options.secret)
+        secrets = [text.partition("=")[0] for text in options.secret]
+        self._builder = WorkflowBuilder(
+            self._build_invocation(), labels, secrets, options.name or "", _read_crons(options)
+        )
+
+    def _build_invocation(self) -> Invocation:
+        options = self._options
+        env = read_environment(options.env, ())
+        if "" in env:
+            raise UserError("--env has no name", "use --env NAME=value")
+        return Invocation(
+            arguments=options.arguments,
+            directory=self._tree.to_name("."),
+            env=env,
+            setup=options.setup or "",
+            outputs=options.outputs,
+            retries=options.retries,
+            timeout_s=options.timeout,
+            rate=options.rate or 0.0,
+            has_input_files=bool(self._files) and not options.cron,
+        )
+
+    def upload(self) -> dict[str, Any]:
+        if self._options.cron:
+            self._tree.pack_source(self._source, [*self._included, *self._files], ())
+        else:
+            self._tree.pack_source(self._source, self._included, self._files)
+        text = self._upload_items() if self._options.has_items else self._upload_seed()
+        git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
+        if git.sha and not self._options.cron:
+            git = git.with_uncommitted_changes()  # its result is not the commit's
+        return {
+            "file": name_workflow_file(self._builder.name),
+            "text": text,
+            "git": git.to_map(),
+            "source": self._client.upload(self._source),
+            "artifacts": self._artifacts,
+            **self._secret_fields,
+        }
+
+    def _upload_archive(self, name: str) -> None:
+        self._artifacts[name] = self._client.put_blob(self._archive, "/v1/exec/inputs")["cid"]
+
+    def _divide(self) -> Division:
+        options = self._options
+        limits = MapLimits(self._slots, BATCHES_MAX)
+        division = divide(len(self.items), limits, options.jobs or 0, options.batch_size or 0, bool(options.rate))
+        if options.batch_size and division.sizes[0] > options.batch_size:
+            print_message(
+                f"--batch-size is raised to {division.sizes[0]}, because a run has at most {BATCHES_MAX} batches"
+            )
+        return division
+
+    def _upload_items(self) -> str:
+        """Return the workflow."""
+        from coterie.engine.distributed.stored_results import encode_items, name_items
+
+        division = self._divide()
+        text = self._builder.build_map(division)
+        if self._options.cron:
+            append_to_source(self._source, SCHEDULED_ITEMS_DIR, encode_items(self.items, division))
+            return text
+        with open_zip(self._archive) as archive:
+            for name, content in encode_items(self.items, division):
+                archive.writestr(name, content)
+        self._upload_archive(name_items(STEP))
+        for batch in range(len(division.sizes)) if self._files else ():
+            self._tree.pack_files(self._archive, (self._files[index] for index in division.list_indexes(batch)))
+            self._upload_archive(name_inputs(name_batch(batch)))
+        return text
+
+    def _upload_seed(self) -> str:
+        """Return the workflow."""
+        state = self._options.state
+        if not state:
+            return self._builder.build_single("", has_seed=False)
+        files = self._tree.list_files(state)
+        name = self._options.name
+        text = self._builder.build_single(self._tree.to_name(state), has_seed=bool(files) and not name)
+        if files and name:
+            _seed_named_state(self._client, name, Path(state))
+        elif files:
+            self._tree.pack_files(self._archive, files)
+            self._upload_archive(SEED_ARTIFACT)
+        return text
+
+
+def _refuse_expanded_pattern(options: Options) -> None:
+    """The shell turns an unquoted pattern into one file for the option, and further ones before the command."""
+    program = options.arguments[0]
+    is_data_file = os.path.isfile(program) and not os.access(program, os.X_OK)
+    if is_data_file and "--" in options.arguments:
+        raise UserError(f"{program} is not a program", "quote the pattern: --each-file 'scans/*.png'")
+
+
+def _seed_named_state(client: Client, name: str, directory: Path) -> None:
+    from coterie.features.state.named.directories import upload_directory
+
+    existing = client.get("/v1/state", name=name)
+    if existing["versions"] or existing["writer"]:
+        print_message(f"the state {name} exists, so the local {directory} is not used")
+    else:
+        upload_directory(client, {"name": name, "only_if_new": True}, directory)
+        print_message(f"the state {name} is new, and starts from the local {directory}")
+
+
+def _read_crons(options: Options) -> Sequence[str]:
+    if options.cron is None:
+        return ()
+    from coterie.client.schedule import parse_schedule
+
+    return parse_schedule({"cron": options.cron}).crons
+
+
+def _read_secrets(client: Client, texts: Sequence[str]) -> dict[str, object]:
+    """Return the request's fields. A secret that is stored needs no value."""
+    if not texts:
+        return {}
+    from coterie.actions.source.git.repository_names import find_repository_names
+    from coterie.cli.cluster.secrets import filter_by_repository
+    from coterie.cli.workflow.secret_options import read_value_options
+
+    repositories = find_repository_names(Path.cwd())
+    entries = filter_by_repository(client.list_values("secret")["values"], repositories)
+    stored = {entry["name"] for entry in entries if not entry["environment"]}
+    supplied = [text for text in texts if text in os.environ or text.upper() not in stored]
+    return {"secrets": dict(read_value_options(supplied, (), (), ()).secrets), "repositories": repositories}

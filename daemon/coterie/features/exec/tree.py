@@ -1,0 +1,97 @@
+"""Selects and packs the local files of a run: its source tree, and the archives that travel separately."""
+
+import glob
+import io
+import os
+import tarfile
+from collections.abc import Collection, Iterable, Iterator
+from pathlib import Path
+from zipfile import ZIP_DEFLATED, ZipFile
+
+from coterie.actions.source.data_directories import DataDirectories
+from coterie.actions.source.git.git_command import find_source_root
+from coterie.actions.source.tree import list_source_files, pack_source
+from coterie.cli.render.output import print_message
+from coterie.features.exec.options import is_in_git, is_within
+from coterie.system.locations import get_home_dir
+from coterie_protocols.errors import UserError
+
+
+class LocalTree:
+    """The repository of the current directory, or else that directory. A *name* is a path relative to `root`.
+
+    The `omitted` directories do not travel. The methods raise UserError or OSError.
+    """
+
+    def __init__(self, omitted: Iterable[str]) -> None:
+        self.root = find_source_root(Path.cwd() / "command")
+        if self.root in (Path("/"), get_home_dir()):
+            raise UserError(f"every machine would get all of {self.root}", "run this in the command's own directory")
+        self._data_dirs = DataDirectories(self.root)
+        self._omitted = list(map(self.to_name, omitted))
+
+    def to_name(self, path: str) -> str:
+        name = os.path.relpath(path, self.root)
+        if is_within(name, [".."]):
+            raise UserError(
+                f"{path} is outside the source tree, {self.root}", "run this in a directory that contains it"
+            )
+        return name
+
+    def match_files(self, option: str, patterns: Iterable[str]) -> list[str]:
+        """Return the names of the files that match, or that are in a directory which a pattern names literally."""
+        names: list[str] = []
+        for pattern in patterns:
+            paths = (
+                self.list_files(pattern)
+                if os.path.exists(pattern)
+                else self._select(glob.glob(pattern, recursive=True))
+            )
+            found = [name for name in paths if not is_within(name, self._omitted)]
+            if not found:
+                hint = "check the pattern; files in --output and --state directories do not count"
+                raise UserError(f"{option} {pattern!r} matches no file", hint)
+            names += found
+        return list(dict.fromkeys(names))
+
+    def list_files(self, path: str) -> list[str]:
+        """Return the name of a file, or the names of all files in a directory."""
+        self.to_name(path)  # before a search of the whole machine
+        return self._select([path, *map(str, Path(path).rglob("*"))])
+
+    def _select(self, paths: Iterable[str]) -> list[str]:
+        names = map(self.to_name, filter(os.path.isfile, paths))
+        return sorted(name for name in names if not is_in_git(Path(name)) and not self._data_dirs.contains(name))
+
+    def to_item(self, name: str) -> str:
+        path = os.path.relpath(self.root / name)
+        return f"./{path}" if path.startswith("-") else path
+
+    def pack_source(self, tar: Path, added: Collection[str], removed: Collection[str]) -> None:
+        names = {name for name in list_source_files(self.root) if not is_within(name, self._omitted)}
+        # A link among the parents of a separate file would stand where its directory must be.
+        parents = {
+            str(parent) for name in {*map(os.path.dirname, (*added, *removed))} for parent in Path(name, "_").parents
+        }
+        for skipped in pack_source(self.root, tar, selected=names.difference(removed, parents).union(added)).skipped:
+            print_message(f"excluded from the source tree: {skipped}")
+
+    def pack_files(self, path: Path, names: Iterable[str]) -> None:
+        with open_zip(path) as archive:
+            for name in names:
+                try:
+                    archive.write(self.root / name, name)
+                except UnicodeEncodeError:
+                    raise UserError(f"the name {name!a} is not UTF-8", "rename the file") from None
+
+
+def open_zip(path: Path) -> ZipFile:
+    return ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False)
+
+
+def append_to_source(tar: Path, directory: str, files: Iterator[tuple[str, bytes]]) -> None:
+    with tarfile.open(tar, "a", format=tarfile.PAX_FORMAT) as archive:
+        for name, content in files:
+            entry = tarfile.TarInfo(f"{directory}/{name}")
+            entry.size = len(content)
+            archive.addfile(entry, io.BytesIO(content))

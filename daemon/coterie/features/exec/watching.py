@@ -1,0 +1,144 @@
+"""Waits for a run, and shows on standard error what happens: one command's messages, or the progress of many."""
+
+import re
+import sys
+import threading
+import time
+from typing import TYPE_CHECKING, Final
+
+from coterie.cli.render.log_blocks import split_lines
+from coterie.cli.render.output import get_terminal_width, print_message, supports_color
+from coterie.cli.render.terminal_text import strip_control_sequences
+from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
+from coterie.cli.workflow.copies import STAY_ONLINE, wait_for_copy
+from coterie.client.calls.client import Client
+from coterie.features.exec.invocation import FIRST_LINE, LAST_LINE, STEP
+from coterie.formats.log_lines import TIMESTAMP_CHARS
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import MapDocument, RunDocument
+
+BAR_CHARS: Final = 24
+QUIET_S: Final = 3.0
+"""How long a run may wait before the reason is shown."""
+LINE_INTERVAL_S: Final = 30.0
+"""How often progress is printed without a terminal."""
+LOG_END_S_MAX: Final = 30.0
+STOP_S_MAX: Final = 30.0
+COPY_S_MAX: Final = 7200.0
+_NOTICES: Final = ("Waiting for ", "State restored", "##[warning]")
+_SAVE: Final = re.compile(r"State (\S+ )?saved: ")
+
+
+def secure_inputs(client: Client, run: str) -> None:
+    """Give the run's files to other machines, and say whether this one is still needed."""
+    try:
+        is_copied = client.post(f"/v1/exec/{run}/copies", timeout_s=COPY_S_MAX)["is_copied"]
+        if not is_copied:
+            print_message(STAY_ONLINE)
+        elif wait_for_copy(client, run):
+            print_message("other machines have the run's files, so this one may go offline")
+    except UserError as error:
+        print_message(f"{STAY_ONLINE}: {error.message}")
+
+
+def wait_for_run(client: Client, run: str) -> "RunDocument":
+    follower = RunFollower(client, run)
+    display = _Display(client)
+    version = 0
+    try:
+        while True:
+            version, document = follower.wait_for_change(version, POLL_INTERVAL_S)
+            display.update(document)
+            if follower.is_finished(document):
+                display.wait_for_log()
+                return document
+    finally:
+        display.clear()
+
+
+def wait_until_stopped(client: Client, run: str) -> None:
+    """Let the jobs of a cancelled run save what they have finished. The run is final once all have stopped."""
+    follower = RunFollower(client, run, until_final=True)
+    deadline = time.monotonic() + STOP_S_MAX
+    version = 0
+    while (
+        follower.run.get("finality") == "provisional"
+        and not follower.run["missing_voters"]
+        and time.monotonic() < deadline
+    ):
+        version, _ = follower.wait_for_change(version, POLL_INTERVAL_S)
+
+
+class _Display:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._logs: dict[int, threading.Thread] = {}
+        self._attempt = 0
+        self._reason = ""
+        self._busy_at = self._printed_at = time.monotonic()
+        self._has_bar = False
+
+    def update(self, run: "RunDocument") -> None:
+        self._show_wait(run)
+        if maps := run.get("maps"):
+            self._show_progress(maps[0])
+        elif run["jobs"][0]["peer"]:
+            self._follow_log(run["run"], run["jobs"][0]["attempt"])
+
+    def _show_wait(self, run: "RunDocument") -> None:
+        if any(job["status"] == "running" for job in run["jobs"]):
+            self._busy_at = time.monotonic()
+        reasons = (job["reason"] for job in run["jobs"] if job["status"] in ("queued", "waiting"))
+        reason = next(filter(None, reasons), "")
+        if reason and reason != self._reason and time.monotonic() > self._busy_at + QUIET_S:
+            self.clear()
+            print_message(f"not started yet: {reason}")
+            self._reason = reason
+
+    def _show_progress(self, progress: "MapDocument") -> None:
+        if not progress["total"]:
+            return
+        if width := get_terminal_width(sys.stderr):
+            filled = min(BAR_CHARS, BAR_CHARS * (progress["done"] + progress["failed"]) // progress["total"])
+            line = f"[{'#' * filled:-<{BAR_CHARS}}] {progress['summary']}"
+            sys.stderr.write(f"\r{line[: width - 1]}\x1b[K\r")
+            sys.stderr.flush()
+            self._has_bar = True
+        elif time.monotonic() > self._printed_at + LINE_INTERVAL_S:
+            print_message(progress["summary"])
+            self._printed_at = time.monotonic()
+
+    def clear(self) -> None:
+        if self._has_bar:
+            sys.stderr.write("\r\x1b[K")
+            sys.stderr.flush()
+            self._has_bar = False
+
+    def _follow_log(self, run: str, attempt: int) -> None:
+        """Each attempt has a thread, because the log of a lost machine may never end."""
+        self._attempt = attempt
+        if attempt not in self._logs:
+            if self._logs:
+                print_message(f"the command was interrupted, and starts again (attempt {attempt})")
+            self._logs[attempt] = threading.Thread(target=self._print_log, args=(run, attempt), daemon=True)
+            self._logs[attempt].start()
+
+    def _print_log(self, run: str, attempt: int) -> None:
+        is_command = False
+        try:
+            for line in split_lines(self._client.log(run, STEP, attempt, follow=True)):
+                text = line[TIMESTAMP_CHARS:]
+                if attempt != self._attempt or text == LAST_LINE:
+                    return
+                if text.startswith(_NOTICES) or (is_command and not _SAVE.match(text)):
+                    shown = strip_control_sequences(text.removeprefix("##[warning]"), supports_color(sys.stderr))
+                    sys.stderr.write(f"{shown}\n")
+                is_command |= text == FIRST_LINE
+        except UserError as error:
+            print_message(f"cannot show the command's messages: {error.message}")
+
+    def wait_for_log(self) -> None:
+        if self._logs:
+            self._logs[self._attempt].join(LOG_END_S_MAX)

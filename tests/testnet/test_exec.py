@@ -1,0 +1,169 @@
+"""`coterie exec` on three real daemons."""
+
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.real_daemon import ThreeDaemonCluster, make_isolated_env, until
+
+pytestmark = pytest.mark.daemons
+
+WAIT_S_MAX = 240.0
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("exec"), slots=1, isolation="host", lease_s=10)
+    yield cluster
+    cluster.kill()
+
+
+class User:
+    def __init__(self, daemon, home: Path) -> None:
+        self.daemon = daemon
+        self.home = home
+        self.tree = home / "tree"
+        self.tree.mkdir(parents=True)
+
+    def start(self, *arguments) -> subprocess.Popen:
+        command = [sys.executable, "-m", "coterie.cli", "--socket", self.daemon.socket, "exec", *arguments]
+        env = {**make_isolated_env(self.home), "KEY": "hidden-value"}
+        return subprocess.Popen(
+            command,
+            cwd=self.tree,
+            env=env,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            stdin=subprocess.DEVNULL,
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+        )
+
+    def run(self, *arguments, code: int = 0) -> tuple[bytes, str]:
+        return finish(self.start(*arguments), code)
+
+    def write(self, name: str, text: str) -> None:
+        (self.tree / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.tree / name).write_text(text)
+
+
+def finish(process: subprocess.Popen, code: int) -> tuple[bytes, str]:
+    with process:
+        try:
+            stdout, stderr = process.communicate(timeout=WAIT_S_MAX)
+        finally:
+            process.kill()
+    assert process.returncode == code, stderr.decode()
+    return stdout, stderr.decode()
+
+
+def find_run(stderr: str) -> str:
+    return re.search(r"^run (\w+)", stderr, re.MULTILINE)[1]
+
+
+@pytest.fixture
+def user(cluster, tmp_path) -> User:
+    return User(cluster.founder, tmp_path / "ann")
+
+
+def test_one_command_has_its_bytes_its_exit_code_and_its_files(user) -> None:
+    script = r"""printf '\0\377'; printf '%s' "$KEY $A $RUNNER_NAME" >/dev/stdout
+        echo "::error::$KEY" >&2; cp made out; exit 7"""
+    options = ("--on", "two", "--secret", "KEY", "--env", "A=${{ 1 }}", "--output", "out", "--setup", "echo x >made")
+    stdout, stderr = user.run(*options, "--retries", "1", "--", "sh", "-c", script, code=7)
+    assert stdout == b"\0\xffhidden-value ${{ 1 }} two"
+    assert stderr.count("::error::***") == 2
+    assert (user.tree / "out" / "made").read_text() == "x\n"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "message"),
+    [
+        (["--on", "gpu", "true"], 2, "no machine matches"),
+        (["--each", "-", "--state", "a", "true"], 2, "one writer"),
+        (["--cron", "0 3 * * *", "true"], 2, "needs --name"),
+        (["--each", "-", "true"], 0, "no items"),
+        (["no-such-program"], 127, "cannot run no-such-program"),
+        (["--timeout", "1s", "sleep", "600"], 124, "timed out"),
+        (["--setup", "exit 3", "true"], 1, "--setup command failed"),
+    ],
+)
+def test_a_problem_is_named(user, arguments: list[str], code: int, message: str) -> None:
+    assert message in user.run(*arguments, code=code)[1]
+
+
+def test_files_travel_by_batch_and_come_back_only_where_they_are_asked_for(cluster, user, tmp_path) -> None:
+    subprocess.run(["git", "init", "--quiet", user.tree], check=True)
+    user.write(".gitignore", "*.png\nmodel\n")
+    user.tree /= "sub"
+    for name in ("-a.png", "b c.png", "model", "out/old"):
+        user.write(name, name)
+    options = ("--each-file", "*.png", "--include", "model", "--output", "out/", "--batch-size", "1", "--detach")
+    script = 'echo *.png out/*; cat "$1" model >"$2"'
+    stdout, stderr = user.run(*options, "--", "sh", "-c", script, "sh", "{}", "out/{/.}")
+    assert "may go offline" in stderr
+    run = stdout.decode().strip()
+    assert user.run("--resume", run)[0] == b"-a.png out/*\nb c.png out/*\n"
+    assert (user.tree / "out" / "-a").read_text() == "-a.pngmodel"
+    other = User(cluster.daemons[1], tmp_path / "bob")
+    assert "--output DIR" in other.run("--resume", run, code=1)[1]
+    assert not list(other.tree.iterdir())
+    other.run("--resume", run, "--output", "out")
+    assert (other.tree / "out" / "b c").read_text() == "b c.pngmodel"
+
+
+@pytest.mark.parametrize(("options", "second"), [((), b"seed+"), (("--name", "seeded"), b"seed++")])
+def test_only_a_new_state_is_seeded(user, options, second: bytes) -> None:
+    user.write("data/file", "seed")
+    arguments = (*options, "--state", "data", "--", "sh", "-c", "printf + >>data/file; cat data/file")
+    assert user.run(*arguments)[0] == b"seed+"
+    assert user.run(*arguments)[0] == second
+
+
+def test_a_schedule_has_its_items(user) -> None:
+    user.write("in/a", "x")
+    user.run("--cron", "0 3 1 1 *", "--name", "listed", "--each-file", "in/*", "--output", "out", "cp", "{}", "out/")
+    assert user.daemon.run_command("trigger", "workflow_dispatch", "-w", "listed").code == 0
+    user.run("--resume", "listed")
+    assert (user.tree / "out" / "a").read_text() == "x"
+
+
+def test_an_interrupted_run_keeps_its_finished_items(user) -> None:
+    started = user.home / "started"
+    started.touch()
+    user.write("list", "a\nb\nc\n")
+    script = f'trap "exit 0" TERM INT; echo $1 | tee -a {started}; [ $(wc -l <{started}) != 2 ] || sleep 600'
+    process = user.start("--each", "list", "--batch-size", "3", "--", "sh", "-c", script, "sh")
+    until(started.read_text, lambda text: "b" in text, WAIT_S_MAX)
+    process.send_signal(signal.SIGINT)
+    run = find_run(finish(process, 130)[1])
+    for _ in range(2):
+        assert user.run("--resume", run)[0] == b"a\nb\nc\n"
+    assert started.read_text().split() == ["a", "b", "b", "c"]
+
+
+def test_ten_thousand_items_have_one_result_each_although_a_machine_is_killed(cluster, user) -> None:
+    items = [f"{number} '\" $(touch x) ${{{{ github.sha }}}} {{}}" for number in range(10_000)]
+    failing = [item for item in items if "99 " in item]
+    user.write("list", "\n".join(items))
+    started = user.home / "started"
+    started.touch()
+    script = f"""echo "$RUNNER_NAME" >>{started}; printf '%s\\n' "$1"
+        case $1 in *"99 "*) [ -e {user.home}/repaired ] || {{ echo broken >&2; exit 3; }} esac"""
+    process = user.start("--each", "list", "--failed", "failed", "--", "sh", "-c", script, "sh", "{}")
+    until(started.read_text, lambda text: "three" in text, WAIT_S_MAX)
+    cluster.daemons[2].kill()
+    try:
+        stdout, stderr = finish(process, 1)
+        assert stdout.decode().splitlines() == [item for item in items if item not in failing]
+        assert stderr.count("exit code 3: broken") == len(failing) == 100
+        assert (user.tree / "failed").read_text().splitlines() == failing
+        started.write_text("")
+        (user.home / "repaired").touch()
+        assert user.run("--resume", find_run(stderr))[0].decode().splitlines() == items
+        assert len(started.read_text().split()) == len(failing)
+    finally:
+        cluster.daemons[2].start().wait_until_ready()

@@ -1,0 +1,62 @@
+"""Executes the commands of the guides to scraping, processing and code generation."""
+
+import json
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from interop.kubo import kubo_node
+from support.gitea import serve_gitea
+from support.manual import open_reader
+from support.real_daemon import until
+
+pytestmark = pytest.mark.daemons
+
+
+def test_a_scheduled_scraper_fetches_only_new_pages(tmp_path_factory, tmp_path) -> None:
+    for name in "abc":
+        (tmp_path / name).write_text(name)
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    with (
+        ThreadingHTTPServer(("127.0.0.1", 0), handler) as site,
+        open_reader(tmp_path_factory.mktemp("scrape")) as reader,
+    ):
+        threading.Thread(target=site.serve_forever).start()
+        try:
+            reader.placeholders["SITE"] = f"http://127.0.0.1:{site.server_port}/"
+            reader.follow("guides/scraping.md")
+        finally:
+            site.shutdown()
+
+
+@pytest.mark.needs_tool("ipfs")
+def test_processed_files_come_back_and_can_be_fetched_from_ipfs(tmp_path_factory) -> None:
+    with (
+        kubo_node(tmp_path_factory.mktemp("kubo")) as node,
+        open_reader(tmp_path_factory.mktemp("process"), blob_readers=[node.peer]) as reader,
+    ):
+        reader.follow("guides/processing.md", end="Then, on the node")
+        artifacts = json.loads(reader.run("laptop", "coterie artifacts last --json"))["artifacts"]
+        reader.placeholders["CID"] = next(item["blob"] for item in artifacts if item["name"].endswith("001.files"))
+        address = json.loads(reader.run("laptop", "coterie status --json"))["addresses"][0]
+        node.run("swarm", "peering", "add", address)
+        node.connect(address)
+        reader.get_machine("laptop").variables["IPFS_PATH"] = str(node.repo)
+        reader.follow("guides/processing.md", start="Then, on the node")
+
+
+@pytest.mark.needs_tool("gitea")
+@pytest.mark.needs_tool("curl")
+def test_a_generator_opens_a_pull_request(tmp_path_factory, tmp_path) -> None:
+    with serve_gitea() as gitea, open_reader(tmp_path_factory.mktemp("generate")) as reader:
+        work = gitea.create_repository("shop", tmp_path / "work")
+        work.commit({"README": "shop"})
+        work.git("push", "--quiet", "origin", "main")
+        reader.get_machine("server").variables |= gitea.get_environment()
+        reader.placeholders["URL"] = work.git("remote", "get-url", "origin").strip()
+        reader.follow("guides/code-generation.md", end="Once `coterie")
+        until(lambda: reader.run("server", "coterie workflow registered"), lambda text: "generate" in text, 60)
+        reader.follow("guides/code-generation.md", start="Once `coterie")
+        assert [pull["title"] for pull in gitea.request("GET", "/repos/acme/shop/pulls")] == ["Regenerate the code"]
