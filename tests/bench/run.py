@@ -94,7 +94,7 @@ TIMEOUT_FACTORS: Final = {
     "repair": 6,
     "state": 3,
     "maps": 8,
-    "exec": 8,
+    "exec": 20,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 _CAN_RUN: Final = {

@@ -44,6 +44,7 @@ class NamedTeam:
         self.saves = saves
         """How often a job saves before its final save."""
         self.status = "success"
+        self.default_ref = "refs/heads/main"
         self.clients: dict[str, NamedClient] = {}
         self.acknowledged: list[tuple] = [()]
         self.starts: list[tuple] = []
@@ -84,7 +85,9 @@ class NamedTeam:
         if run.specs[task.task].state:
             access = client.node.runs.get_state_access(run, ADDRESS.name)
             writer = Writer(task.run, task.claim, client.node.me, "job")
-            keeper = TurnKeeper(Reader(client, ADDRESS.name, ()), access, writer, task.task, JobTrace())
+            seed = Reader(client, ADDRESS.name, client.register.list_seeds(access.address, self.default_ref))
+            is_default = access.address.ref == self.default_ref
+            keeper = TurnKeeper(seed, access, writer, task.task, JobTrace(), is_default=is_default)
             await self._take_turn(keeper, task.claim)
         attempt.finished = True
         return TaskResult(self.status)

@@ -72,6 +72,7 @@ def test_the_guarantees_hold_under_random_faults(simulate, seed: int) -> None:
         for run in runs:
             assert await team.finish(run) == "success"
         await check_copies(team)
+        assert not any("Two writers" in message for message in team.messages)
         assert all(len(client.store.list_entries(ADDRESS)) <= 4 for client in team.clients.values())
 
     simulate(scene, 4, seed, (*draw_faults(seed), LoseTail(restored, chance.uniform(230, 255), 5, 10)))
@@ -272,6 +273,32 @@ def test_each_kind_of_run_has_its_space(simulate) -> None:
             assert repeated.restriction
 
     simulate(scene, members=(*MEMBERS, Member("guest", roles=("submit",))))
+
+
+def test_a_renamed_default_branch_continues(simulate) -> None:
+    async def scene(team: NamedTeam) -> None:
+        for team.default_ref in ("refs/heads/master", "refs/heads/main", "refs/heads/trunk"):
+            await team.finish(await team.submit(facts=replace(FETCHED, ref=team.default_ref)))
+        assert list(map(len, team.starts)) == [0, 1, 2]
+
+    simulate(scene)
+
+
+def test_saves_that_forced_voters_have_lost_are_reported(simulate) -> None:
+    async def scene(team: NamedTeam) -> None:
+        await choose_voters(team, "a")
+        await team.swarm.until(20)
+        await team.finish(await team.submit("a"), "a")
+        founder = team.swarm.machines["founder"]
+        await team.swarm.until(100)
+        await founder.peer.set_voters((founder.peer_id,), force=True)
+        await team.submit()
+        await team.swarm.until(260)
+        await team.submit()
+        await team.wait_for_message("Two writers continued one version")
+
+    with pytest.raises(AssertionError, match="missed an acknowledged save"):
+        simulate(scene, faults=[Partition(frozenset("a"), NAMES - {"a"}, 15, 200)])
 
 
 def test_an_older_release_is_named(simulate) -> None:

@@ -108,3 +108,17 @@ def test_a_killed_writer_is_continued(cluster, tmp_path) -> None:
     writer.start().wait_until_ready()
     assert founder.wait_until_finished(run, WAIT_S_MAX)["status"] == "success"
     assert read_count(founder, "killed", tmp_path / "a") == 2
+
+
+def test_a_removal_warns_if_it_may_lose_the_current_version(cluster, tmp_path) -> None:
+    (tmp_path / "count").write_text("1")
+    founder = cluster.founder
+    succeed(founder, "state", "upload", "endangered", tmp_path)
+    name = founder.client.status()["name"]
+    assert "endangered" not in founder.run_command("peer", "remove", name).stderr
+    others = [daemon for daemon in cluster.daemons if daemon is not founder]
+    for daemon in others:
+        daemon.kill()
+    assert "current version of the state endangered" in founder.run_command("peer", "remove", name).stderr
+    for daemon in others:
+        daemon.start().wait_until_ready()

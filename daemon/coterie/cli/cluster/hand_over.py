@@ -42,6 +42,19 @@ def format_files(files: "SingleCopiesDocument") -> str:
     return f"{format_count(files['files'], 'file')} ({format_binary_size(files['bytes'])})"
 
 
+def warn_about_states(client: "Client", name: str) -> None:
+    """Name the states whose current version the removal of a machine may lose."""
+    from coterie.client.calls.connection import OptionalRoute
+
+    with OptionalRoute():
+        for state in client.get("/v1/states", timeout_s=HAND_OVER_S_MAX)["states"]:
+            if state["versions"] and set(state["versions"][0]["holders"]) <= {name}:
+                print_message(
+                    f"warning: no other reachable machine has the current version of the state {state['name']}; "
+                    "see: coterie state list"
+                )
+
+
 def print_lost_files(lost: "LostFilesDocument | None") -> None:
     if lost is None:
         return

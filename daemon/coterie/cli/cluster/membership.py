@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coterie.cli.cluster.hand_over import hand_over, print_lost_files
+from coterie.cli.cluster.hand_over import hand_over, print_lost_files, warn_about_states
 from coterie.cli.cluster.servers import offer_servers_as_voters
 from coterie.cli.options import Command, daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_count
@@ -54,6 +54,8 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
     """
     client = get_client(socket)
     since = resolve_run_number(client, since)
+    if not hands_over:
+        warn_about_states(client, name)
     confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
     if hands_over and (problem := hand_over(client, name)):
         raise TryLater(problem, "it was not removed; repeat the command, or omit --hand-over to give those files up")
@@ -77,6 +79,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     """
     client = get_client(socket)
     since = resolve_run_number(client, since)
+    warn_about_states(client, name)
     confirm(f"Remove {name} and invite a replacement?", yes)
     document: ReplacementDocument = client.post(
         "/v1/members/replace", {"member": name, "since": since, "reason": reason}, timeout_s=REMOVAL_TIMEOUT_S

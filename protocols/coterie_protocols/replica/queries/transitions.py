@@ -38,6 +38,10 @@ class TransitionQueries:
         links = self._state.chains.iterate_confirmed(derive_chain_id(topic, subject), self._state.authority)
         return next((link.transition for link in links), None)
 
+    def find_fork(self, topic: str, subject: str) -> Transition | None:
+        """Return a transition that contradicts another decision, as after voters were forced or restored."""
+        return self._state.chains.find_fork(derive_chain_id(topic, subject))
+
     def get_state(self, transition: Transition) -> TransitionState:
         return self._state.chains.get_state(transition.ref, self._state.authority)
 

@@ -131,6 +131,15 @@ class ChainIndex:
             if self._sequence.is_valid(record, authority):
                 yield Link(transition, record.header)
 
+    def find_fork(self, chain: str) -> Transition | None:
+        """Return the parent's last child if decisions, valid or not, have confirmed two children of one parent."""
+        first_children: dict[str, str] = {}
+        fork = None
+        for _, transition in self._chains[chain].decided if chain in self._chains else []:
+            if first_children.setdefault(transition.parent, transition.id) != transition.id:
+                fork = transition
+        return fork
+
     def _find_pending(self, chain: str, authority: Authority) -> tuple[str, dict[str, Link]]:
         """Return the ID of the tip, or "" if there is none, and the pending transitions by ID."""
         tip = next(self.iterate_confirmed(chain, authority), None)

@@ -1,6 +1,5 @@
 """Makes this machine a holder of named states, and chooses how each job may use one."""
 
-from dataclasses import replace
 from typing import Final
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed
@@ -54,9 +53,10 @@ def build_named_keeper(client: NamedClient, name: str, call: ActionCall, attempt
         raise ActionFailed(error.describe()) from None
     if address.repository_id and (not address.ref or len(address.subject) > SUBJECT_CHARS_MAX):
         raise ActionFailed(f"the state's name and the ref must have fewer than {SUBJECT_CHARS_MAX} characters together")
-    default = replace(address, ref=f"refs/heads/{call.submission.git.default_branch}")
-    seeds = (default,) if address.repository_id and default != address else ()
+    default_ref = f"refs/heads/{call.submission.git.default_branch}"
+    seeds = client.register.list_seeds(address, default_ref)
     if access.restriction or call.trace.is_run_tainted():
         return Reader(client, name, (address, *seeds), access.restriction or TAINTED)
     writer = Writer(attempt.run, attempt.claim, node.me, hash_json(attempt.task)[:16])
-    return TurnKeeper(Reader(client, name, seeds), access, writer, attempt.claimed_task, call.trace)
+    seed = Reader(client, name, seeds)
+    return TurnKeeper(seed, access, writer, attempt.claimed_task, call.trace, is_default=address.ref == default_ref)

@@ -103,7 +103,10 @@ class TurnKeeper:
     record, and not from what this object remembers.
     """
 
-    def __init__(self, seed: Reader, access: Access, writer: Writer, task: str, trace: JobTrace) -> None:
+    def __init__(
+        self, seed: Reader, access: Access, writer: Writer, task: str, trace: JobTrace, *, is_default: bool
+    ) -> None:
+        self._is_default = is_default
         self._seed = seed
         self._client = seed.client
         self._register = seed.client.register
@@ -122,6 +125,10 @@ class TurnKeeper:
     async def restore(self, unpack: Unpack, write: Write) -> Outcome:
         async with self._client.store.open(self._address) as database:
             record = await _persist(partial(self._begin_turn, database), self._address.name, write)
+            if fork := self._register.describe_fork(self._address):
+                write(f"##[warning]{fork}")
+            if owner := self._address.private_owner:
+                write(f"The state is private to {self._node.members.get_name(owner)}, which may only submit.")
             if record.current is None:
                 # This follows the decision, which has brought all earlier ones about the default branch with it.
                 return await self._seed.restore(unpack, write)
@@ -156,7 +163,8 @@ class TurnKeeper:
             survey = await self._client.survey(base)
             await self._client.fetch(survey, version, database)
             self._holders = survey.list_holders(version)
-        record = replace(base.record, writer=self._writer, creator=base.record.creator or self._access.owner)
+        creator = base.record.creator or self._access.owner
+        record = replace(base.record, writer=self._writer, creator=creator, was_default=self._is_default)
         await ask_voters(self._client, partial(self._register.replace, base, record))
 
     async def _read_own_turn(self) -> Revision:

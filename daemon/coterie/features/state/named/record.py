@@ -52,6 +52,8 @@ class Record:
     witnesses: Mapping[PeerId, int] = field(default_factory=dict[PeerId, int])
     is_from_disk: bool = False
     """Whether the last turn was ended on the word of witnesses that had all been restarted."""
+    was_default: bool = False
+    """Whether the ref was its repository's default branch at the last turn."""
 
     @property
     def versions(self) -> list[Version]:

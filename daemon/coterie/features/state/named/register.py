@@ -1,11 +1,13 @@
 """Reads the records of named states, and replaces one only if nobody else has done so meanwhile."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 
 from coterie.features.state.named.record import Record, Revision, Writer, parse_record_untrusted
 from coterie.formats.humanize import format_names
 from coterie.node.interface import Node
+from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.transitions import build_transition
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
@@ -35,6 +37,31 @@ class Register:
         except ValueError:
             problem = f"cannot read the record of the state {address.name}"
             raise UnreadableRecord(problem, "upgrade this machine, or use another name") from None
+
+    def list_readable(self) -> list[Revision]:
+        revisions: list[Revision] = []
+        for address in self.list_addresses():
+            with suppress(UnreadableRecord):  # its jobs and commands report it, and it must not hide the others
+                revisions.append(self.read(address))
+        return revisions
+
+    def list_seeds(self, address: Address, default_ref: str) -> tuple[Address, ...]:
+        """Return the states from which a new one starts: of the default branch, and then of former ones."""
+        if not address.repository_id:
+            return ()
+        relatives = [item for item in self.list_readable() if replace(item.address, ref=address.ref) == address]
+        relatives.sort(key=lambda item: item.position, reverse=True)
+        refs = dict.fromkeys((default_ref, *(item.address.ref for item in relatives if item.record.was_default)))
+        return tuple(replace(address, ref=ref) for ref in refs if ref != address.ref)
+
+    def describe_fork(self, address: Address) -> str:
+        fork = self.node.transitions.find_fork(address.topic, address.subject)
+        if fork is None:
+            return ""
+        return (
+            f"Two writers continued one version of the state at about {format_rfc3339(fork.position)}, because voters "
+            "were restored or forced. The saves of one of them are missing."
+        )
 
     def is_settled(self, address: Address) -> bool:
         """Return whether no known change awaits the voters."""

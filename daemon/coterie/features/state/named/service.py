@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -12,7 +12,6 @@ from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.client import NamedClient
 from coterie.features.state.named.keeper import ask_voters, read_settled
 from coterie.features.state.named.record import Record, Revision, Version
-from coterie.features.state.named.register import UnreadableRecord
 from coterie.features.state.named.survey import Survey, Unavailable, format_arguments, name_repository
 from coterie.features.state.named.tree_stream import TreeDecoder
 from coterie.features.state.named.views import NamedStateView, StateVersionView
@@ -91,10 +90,7 @@ class NamedService:
         return Address(REPOSITORY_PREFIX + found[0].id, selection.name, ref)
 
     def _list_existing(self) -> list[Revision]:
-        revisions: list[Revision] = []
-        for address in self._register.list_addresses():
-            with suppress(UnreadableRecord):  # its jobs and commands report it, and it must not hide the others
-                revisions.append(self._register.read(address))
+        revisions = self._register.list_readable()
         return [item for item in revisions if item.record.current or self._register.is_active(item.record.writer)]
 
     async def describe_all(self) -> tuple[NamedStateView, ...]:

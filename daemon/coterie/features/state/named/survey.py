@@ -52,7 +52,11 @@ class Survey:
     def require_holders(self, version: Version) -> list[PeerId]:
         holders = self.list_holders(version)
         if not holders:
-            raise Unavailable(f"no reachable machine has version {version.number}", self._format_rollback())
+            problem = f"no reachable machine has version {version.number}"
+            members = self.replica.members
+            if silent := sorted(members.get_name(member) for member in members if member not in self.answers):
+                problem += f" (unreachable: {format_names(silent)})"
+            raise Unavailable(problem, self._format_rollback())
         return holders
 
     def find_problem(self) -> str:

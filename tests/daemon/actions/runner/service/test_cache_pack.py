@@ -136,6 +136,15 @@ async def test_used_entries_are_copied_into_new_packs(tmp_path: Path) -> None:
     assert (await jobs.find("object-011"), await jobs.find("object-012")) == ("object-011", None)
 
 
+async def test_the_cache_of_each_step_is_stored_before_the_job_ends(tmp_path: Path) -> None:
+    jobs = JobSequence(tmp_path)
+    jobs.begin()
+    for key in OBJECTS[: 2 * EARLY_MAX]:
+        jobs.service.begin_step()
+        await jobs.save(key)
+        assert jobs.store.added_caches[-1].key == key
+
+
 async def test_rejects_a_key_that_contains_a_secret(tmp_path: Path) -> None:
     jobs = JobSequence(tmp_path)
     jobs.begin()
