@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from coterie.cluster.job_view_cache import JobViewCache
+from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.view_builders import build_run_view
 from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch
-from coterie.features.maps.copies import copy_result
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.stimuli import TaskResult
@@ -80,7 +80,7 @@ def test_a_machine_that_joins_helps() -> None:
 
 @pytest.mark.parametrize("seed", [*range(3), *mark_nightly(range(3, 30))])
 def test_totals_hold_when_a_machine_crashes(seed: int) -> None:
-    division = divide(400, MapLimits(2, BATCHES_MAX), has_rate=True)
+    division = divide(400, MapLimits(2, BATCHES_MAX), rate=1.0)
     attempts = simulate_map(division, list_members(3, 2), seed, faults=[Crash("m1", PUSH_S + seed, 50)])
     for attempt in attempts:
         assert sum(other.started_s <= attempt.started_s < other.ended_s for other in attempts) <= division.window
@@ -93,7 +93,7 @@ def test_a_result_is_on_other_machines_before_its_job_ends(fault) -> None:
     async def scene(swarm: Swarm) -> None:
         await swarm.until(20)
         blob = swarm.blob("a", b"results")
-        assert await copy_result(team.repairers["a"].client, Artifact("results", blob, 7, 0), ())
+        assert await copy_artifact(team.repairers["a"].client, Artifact("results", blob, 7, 0), ())
         assert sum(machine.files.has(blob) for machine in swarm.machines.values()) == 3
 
     team.swarm.run(scene)

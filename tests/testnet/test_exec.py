@@ -86,6 +86,7 @@ def test_one_command_has_its_bytes_its_exit_code_and_its_files(user) -> None:
         (["--each", "-", "--state", "a", "true"], 2, "one writer"),
         (["--cron", "0 3 * * *", "true"], 2, "needs --name"),
         (["--each", "-", "true"], 0, "no items"),
+        (["--each", "-", "python3", "-c", "print({})"], 0, "if that is code"),
         (["no-such-program"], 127, "cannot run no-such-program"),
         (["--timeout", "1s", "sleep", "600"], 124, "timed out"),
         (["--setup", "exit 3", "true"], 1, "--setup command failed"),
@@ -123,6 +124,15 @@ def test_only_a_new_state_is_seeded(user, options, second: bytes) -> None:
     assert user.run(*arguments)[0] == second
 
 
+def test_a_failure_says_what_it_has_replaced_and_notifies_nobody(user) -> None:
+    good = find_run(user.run("--output", "out", "sh", "-c", "echo good >out/model")[1])
+    stderr = user.run("--output", "out", "sh", "-c", "false >out/model", code=1)[1]
+    assert "has replaced out/model" in stderr
+    assert user.daemon.client.run(find_run(stderr))["is_trial"]
+    user.run("--resume", good)
+    assert (user.tree / "out" / "model").read_text() == "good\n"
+
+
 def test_a_schedule_has_its_items(user) -> None:
     user.write("in/a", "x")
     user.run("--cron", "0 3 1 1 *", "--name", "listed", "--each-file", "in/*", "--output", "out", "cp", "{}", "out/")
@@ -136,10 +146,13 @@ def test_an_interrupted_run_keeps_its_finished_items(user) -> None:
     started.touch()
     user.write("list", "a\nb\nc\n")
     script = f'trap "exit 0" TERM INT; echo $1 | tee -a {started}; [ $(wc -l <{started}) != 2 ] || sleep 600'
-    process = user.start("--each", "list", "--batch-size", "3", "--", "sh", "-c", script, "sh")
+    process = user.start("--each", "list", "--batch-size", "3", "--failed", "rest", "--", "sh", "-c", script, "sh")
     until(started.read_text, lambda text: "b" in text, WAIT_S_MAX)
     process.send_signal(signal.SIGINT)
-    run = find_run(finish(process, 130)[1])
+    stdout, stderr = finish(process, 130)
+    assert stdout == b"a\n"
+    assert (user.tree / "rest").read_text() == "b\nc\n"
+    run = find_run(stderr)
     for _ in range(2):
         assert user.run("--resume", run)[0] == b"a\nb\nc\n"
     assert started.read_text().split() == ["a", "b", "b", "c"]

@@ -33,10 +33,6 @@ ALIASES: Final[Mapping[str, str]] = {
 """Maps the first one or two arguments to the equivalent command."""
 
 ADVICE: Final[Mapping[str, str]] = {
-    "exec": (
-        "to run a command in a paused job: coterie shell RUN JOB -- COMMAND; "
-        "to make a failed job pause: coterie rerun RUN --debug; to follow a job's output: coterie logs RUN JOB --follow"
-    ),
     "job": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
     "dispatch": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
     "deploy": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",

@@ -1336,4 +1336,35 @@ class SharedSettingsDocument(TypedDict):
     schema: Literal["coterie.shared-settings/1"]
 
 
+class StateVersionDocument(TypedDict):
+    number: int
+    saved_at: str
+    run: str
+    files: int
+    size_bytes: int
+    holders: list[str]
+
+
+class NamedStateDocument(TypedDict):
+    name: str
+    repository: str
+    ref: str
+    machine: str
+    creator: str
+    versions: list[StateVersionDocument]
+    writer: str
+    problem: str
+    schema: Literal["coterie.state/1"]
+
+
+class NamedStatesDocument(TypedDict):
+    states: list[NamedStateDocument]
+    schema: Literal["coterie.states/1"]
+
+
+class StateProblemsDocument(TypedDict):
+    problems: dict[str, str]
+    schema: Literal["coterie.state-problems/1"]
+
+
 RunOrExecutionDocument = RunDocument | ExecutionDocument

@@ -191,6 +191,11 @@ COTERIE_COMMANDS = frozenset(
         "voters list",
         "voters set",
         "voters reset",
+        "state list",
+        "state download",
+        "state upload",
+        "state remove",
+        "exec",
     }
 )
 """Commands that need a real coterie. They print only through functions that the other commands cover."""

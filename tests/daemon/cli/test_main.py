@@ -73,7 +73,6 @@ def test_aliases_accept_every_option_of_the_full_command() -> None:
 @pytest.mark.parametrize(
     ("typed", "advice"),
     [
-        (["exec", "abc", "sh"], "coterie shell RUN JOB -- COMMAND"),
         (["job", "run", "ci.yml"], "coterie submit FILE"),
         (["stop", "abc"], "coterie cancel RUN"),
         (["start", "ci.yml"], "coterie run FILE"),

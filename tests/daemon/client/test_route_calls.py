@@ -142,7 +142,7 @@ def test_the_source_calls_declared_routes_and_expects_their_documents() -> None:
     [
         ('return client.get("/v1/status")', ""),
         ('path = f"/v1/workflows/{quote_segment(run)}"\n    document: RunDocument = client.get(path)', ""),
-        ('return client.get("/v1/state")', "GET /v1/state is not a route"),
+        ('return client.get("/v1/stat")', "GET /v1/stat is not a route"),
         ('return client.post("/v1/status")', "POST /v1/status is not a route"),
         ('document: RunDocument = client.get(f"/v1/workflows/{run}")', "is not quoted"),
         ('return client.get("/v1/clock")', "as ClockDocument"),

@@ -249,3 +249,7 @@ def test_requirements_never_include_coterie(tmp_path, encoding: str) -> None:
     text = "Coterie[mcp]==0.5.0 \\\r\n --hash=x\r\n# comment\r\n\r\ncoterie-extras\r\nlxml>=5\r\n"
     (tmp_path / "list").write_bytes(text.encode(encoding))
     assert read_requirements("list", tmp_path) == ["coterie-extras", "lxml>=5"]
+
+
+def test_a_rate_is_not_spent_on_starting_tiny_batches() -> None:
+    assert divide(30, MapLimits(6, 256), rate=3.0).sizes == [5] * 6

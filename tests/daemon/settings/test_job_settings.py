@@ -20,6 +20,7 @@ slots: 3
 grace_s: 4s
 isolation: host
 isolation_shows: [/opt/tools]
+volumes: {models: {path: /srv/models, write: [builder]}}
 job_network: own
 job_env: [CCACHE_*]
 job_mirror_credentials: yes
@@ -57,12 +58,17 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "coterie.yaml"
 
 
+def list_volumes(settings) -> dict[str, dict]:
+    return {name: vars(volume) for name, volume in (settings.volumes or {}).items()}
+
+
 def assert_current() -> None:
     """Check the result of a load, and that of the next load, which may come from the cache."""
     expected = load_settings()
     for settings in (load_job_settings(), load_job_settings()):
         assert settings.github.runner_dir == expected.github.runner_dir
-        for name in set(list_marked(Settings, LOCAL_RUNS)) - {"github"}:
+        assert list_volumes(settings) == list_volumes(expected)
+        for name in set(list_marked(Settings, LOCAL_RUNS)) - {"github", "volumes"}:
             assert getattr(settings, name) == getattr(expected, name), name
 
 

@@ -55,6 +55,7 @@ def test_example_file_lists_every_setting_with_its_default() -> None:
         "dns_server",
         "network_key",
         "skip_other_platforms",
+        "volumes",
     }
     assert {key for key, value in documented.items() if value is None} == machine_dependent | others
 

@@ -1,13 +1,16 @@
 """`coterie backup` and `coterie restore`."""
 
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from coterie.cli.options import json_option
 from coterie.cli.render.output import colorize, print_json, print_message
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import StateProblemsDocument
 
 FETCH_S_MAX: Final = 7200.0
 
@@ -60,7 +63,8 @@ def _fetch_named_states(socket: Path) -> None:
 
     try:
         with OptionalRoute():
-            for state, problem in Client(socket).post("/v1/states/fetch", timeout_s=FETCH_S_MAX)["problems"].items():
+            fetched: StateProblemsDocument = Client(socket).post("/v1/states/fetch", timeout_s=FETCH_S_MAX)
+            for state, problem in fetched["problems"].items():
                 print_message(f"warning: the backup lacks a version of the state {state}: {problem}")
     except UserError as error:
         print_message(f"the backup has only the named states that are on this machine: {error.message}")

@@ -9,7 +9,7 @@ from coterie.formats.humanize import format_binary_size, format_names
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
-    from coterie.formats.documents import HandOverDocument, LostFilesDocument, SingleCopiesDocument
+    from coterie.formats.documents import HandOverDocument, LostFilesDocument, NamedStatesDocument, SingleCopiesDocument
 
 HAND_OVER_S_MAX: Final = 600.0
 PROGRESS_INTERVAL_S: Final = 5.0
@@ -47,7 +47,8 @@ def warn_about_states(client: "Client", name: str) -> None:
     from coterie.client.calls.connection import OptionalRoute
 
     with OptionalRoute():
-        for state in client.get("/v1/states", timeout_s=HAND_OVER_S_MAX)["states"]:
+        document: NamedStatesDocument = client.get("/v1/states", timeout_s=HAND_OVER_S_MAX)
+        for state in document["states"]:
             if state["versions"] and set(state["versions"][0]["holders"]) <= {name}:
                 print_message(
                     f"warning: no other reachable machine has the current version of the state {state['name']}; "

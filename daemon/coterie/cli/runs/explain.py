@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -20,6 +20,9 @@ from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 from coterie.formats.short_names import hide_placeholder
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import StateProblemsDocument
 
 DETAIL_LINES_MAX = 20
 HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
@@ -77,7 +80,8 @@ def _add_state_waits(client: Client, run: str, steps: Sequence[Document]) -> Non
     if not running:
         return
     with OptionalRoute():
-        for job, problem in client.get("/v1/states/waits", run=run)["problems"].items():
+        waits: StateProblemsDocument = client.get("/v1/states/waits", run=run)
+        for job, problem in waits["problems"].items():
             if job in running:
                 running[job]["why"] += f"\n{problem}"
 

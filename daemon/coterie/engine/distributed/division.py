@@ -16,6 +16,8 @@ FIRST_DIVISOR: Final = 3
 """The first batch has this part of a slot's items, so that a machine that is this many times slower is not late."""
 LAST_DIVISOR: Final = 12
 WINDOW_MIN: Final = 8
+PACED_BATCH_S_MIN: Final = 20.0
+"""A share of a rate is unused while one batch replaces another, so batches must not be much shorter than this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,12 +48,11 @@ class Division:
         return share + 1 if batch < rest else share
 
 
-def divide(
-    count: int, limits: MapLimits, max_parallel: int = 0, batch_size: int = 0, has_rate: bool = False
-) -> Division:
+def divide(count: int, limits: MapLimits, max_parallel: int = 0, batch_size: int = 0, rate: float = 0.0) -> Division:
     """Divide `count` items. Batches exceed `batch_size` only if there would be too many otherwise."""
     slots = min(limits.slots, max_parallel or limits.slots)
     size_min = max(ceil(count / (LAST_DIVISOR * slots)), ceil(max_parallel / slots))
+    size_min = max(size_min, ceil(min(count, rate * PACED_BATCH_S_MIN) / slots))
     sizes: list[int] = []
     remaining = count
     while remaining:
@@ -60,7 +61,7 @@ def divide(
         sizes.append(min(size, remaining))
         remaining -= sizes[-1]
     # A total must be divided among a known number. Otherwise, the window only keeps large batches from starting last.
-    window = slots if max_parallel or has_rate else max(2 * slots, WINDOW_MIN)
+    window = slots if max_parallel or rate else max(2 * slots, WINDOW_MIN)
     return Division(sizes, max(1, min(window, len(sizes))), max_parallel)
 
 

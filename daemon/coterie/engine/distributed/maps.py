@@ -57,8 +57,8 @@ async def divide_items(work: JobAssignment) -> StepReport:
     items, max_parallel = json.loads(listing.value or listing.result)
     _, *nested = iter_with_nested(_find_step(work))
     batch_size = nested[0].batch_size
-    has_rate = any(step.rate for step in nested)
-    division = divide(len(items), work.options.maps[work.step], max_parallel, batch_size, has_rate)
+    rate = min((step.rate for step in nested if step.rate), default=0.0)
+    division = divide(len(items), work.options.maps[work.step], max_parallel, batch_size, rate)
     count = len(division.sizes)
     if batch_size and count * batch_size < len(items):
         warning = f"batch_size is raised to {division.sizes[0]}, because the map can have only {count} batches"

@@ -6,6 +6,11 @@ Do not edit: `make generate` writes this file from the views that the routes ret
 from typing import Literal, TypedDict
 
 
+class InputCopiesDocument(TypedDict):
+    is_copied: bool
+    schema: Literal["coterie.input-copies/1"]
+
+
 class ExecRunDocument(TypedDict):
     run: str
     first_run: str

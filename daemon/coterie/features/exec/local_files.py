@@ -33,6 +33,7 @@ class LocalFiles:
         self.problems: list[str] = []
         self.changed: list[str] = []
         """The files that need `force`."""
+        self.replaced: list[str] = []
         self.unnamed: list[str] = []
         """The files outside the named directories."""
 
@@ -96,6 +97,8 @@ class LocalFiles:
                     self.changed.append(str(path))
                     return
                 os.replace(draft, path.name, src_dir_fd=parent, dst_dir_fd=parent)
+                if existing:
+                    self.replaced.append(str(path))
             self._earlier[str(path)] = digest
         finally:
             with suppress(FileNotFoundError):  # it has been renamed

@@ -43,7 +43,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
 
         files = LocalFiles(options.destination, options.force)
         failures = Delivery(client, run["run"], artifacts, files, scratch).deliver()
-        has_all_files = _report_files(files, run["run"])
+        has_all_files = _report_files(files, run)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     if run["status"] == "success" and not failures:
@@ -62,15 +62,21 @@ def _print_some(lines: Sequence[str]) -> None:
         print_message(f"and {len(lines) - LISTED_MAX:,} more")
 
 
-def _report_files(files: "LocalFiles", run: str) -> bool:
+def _report_files(files: "LocalFiles", run: "RunDocument") -> bool:
     """Return whether all were written."""
     _print_some([f"error: {problem}" for problem in files.problems])
+    has_failed = run["status"] != "success"
+    resume = format_resume(run["run"])
+    retry = " and retry the failures" if has_failed else ""
+    if files.replaced and has_failed:
+        print_message(f"warning: the run did not succeed, but has replaced {format_names(files.replaced)}")
+        print_message("hint: to get an earlier run's files back, find it in `coterie list`, and use --resume")
     if files.changed:
         print_message(f"error: files that were changed locally were kept: {format_names(files.changed)}")
-        print_message(f"hint: to replace them, run: {format_resume(run)} --force")
+        print_message(f"hint: to replace them{retry}, run: {resume} --force")
     if files.unnamed:
         print_message(f"error: files outside the --output directories were not written: {format_names(files.unnamed)}")
-        print_message(f"hint: name their directory: {format_resume(run)} --output DIR")
+        print_message(f"hint: to get them{retry}, name the directory in their paths: {resume} --output DIR")
     return not (files.problems or files.changed or files.unnamed)
 
 

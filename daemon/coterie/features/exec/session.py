@@ -69,7 +69,7 @@ class Session:
         from coterie.cli.runs.targets import find_run_with, get_target_id
 
         named: ExecRunDocument = self.client.get("/v1/exec", name=target)
-        found = named
+        found: ExecRunDocument = named
         if not named["run"]:
             _, document = find_run_with(self.client, target)
             found = self.client.get("/v1/exec", run=get_target_id(document))
@@ -104,6 +104,9 @@ class Session:
         except KeyboardInterrupt:
             self.client.cancel(run_id, "it was interrupted")
             print_message(f"cancelled; to continue: {format_resume(run_id)}")
+            if self.delivery.failed_file is not None:  # its list is of use only with the other items' output
+                wait_until_stopped(self.client, run_id)
+                conclude(self.client, self.client.run(run_id), self.delivery, self.scratch)
             return INTERRUPTED
         except UserError as error:
             error.hint = f"the run continues; for its output: {format_resume(run_id)}"

@@ -2,8 +2,9 @@
 
 import os
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.recorded_names import fetch_recorded_names
@@ -11,13 +12,23 @@ from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
 from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch
-from coterie.features.exec.invocation import SEED_ARTIFACT, STEP, Invocation, name_inputs, name_workflow_file
+from coterie.features.exec.invocation import (
+    PLACEHOLDER,
+    SEED_ARTIFACT,
+    STEP,
+    Invocation,
+    name_inputs,
+    name_workflow_file,
+)
 from coterie.features.exec.items import read_items, require_item_count
 from coterie.features.exec.machines import count_slots, resolve_labels
 from coterie.features.exec.options import Options
 from coterie.features.exec.tree import LocalTree, append_to_source, open_zip
 from coterie.features.exec.workflow import SCHEDULED_ITEMS_DIR, WorkflowBuilder
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import NamedStateDocument
 
 
 class Submission:
@@ -34,6 +45,7 @@ class Submission:
         self._files = self._tree.match_files("--each-file", options.each_file)
         require_item_count(self._files)
         _refuse_expanded_pattern(options)
+        _warn_about_inline_code(options)
         self.items = list(map(self._tree.to_item, self._files)) if options.each is None else read_items(options.each)
         members = client.members()["members"]
         labels = resolve_labels(members, options.on)
@@ -68,8 +80,8 @@ class Submission:
             self._tree.pack_source(self._source, self._included, self._files)
         text = self._upload_items() if self._options.has_items else self._upload_seed()
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
-        if git.sha and not self._options.cron:
-            git = git.with_uncommitted_changes()  # its result is not the commit's
+        if not self._options.cron:
+            git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
         return {
             "file": name_workflow_file(self._builder.name),
             "text": text,
@@ -85,7 +97,7 @@ class Submission:
     def _divide(self) -> Division:
         options = self._options
         limits = MapLimits(self._slots, BATCHES_MAX)
-        division = divide(len(self.items), limits, options.jobs or 0, options.batch_size or 0, bool(options.rate))
+        division = divide(len(self.items), limits, options.jobs or 0, options.batch_size or 0, options.rate or 0.0)
         if options.batch_size and division.sizes[0] > options.batch_size:
             print_message(
                 f"--batch-size is raised to {division.sizes[0]}, because a run has at most {BATCHES_MAX} batches"
@@ -134,10 +146,20 @@ def _refuse_expanded_pattern(options: Options) -> None:
         raise UserError(f"{program} is not a program", "quote the pattern: --each-file 'scans/*.png'")
 
 
+def _warn_about_inline_code(options: Options) -> None:
+    """Only a shell's script is refused, because these options mean other things to other programs."""
+    for option, value in pairwise(options.arguments if options.has_items else ()):
+        if option in ("-c", "-e") and PLACEHOLDER.search(value) and not PLACEHOLDER.fullmatch(value):
+            print_message(
+                f"warning: each item replaces the placeholder in the value of {option}; "
+                "if that is code, pass the item as a separate argument"
+            )
+
+
 def _seed_named_state(client: Client, name: str, directory: Path) -> None:
     from coterie.features.state.named.directories import upload_directory
 
-    existing = client.get("/v1/state", name=name)
+    existing: NamedStateDocument = client.get("/v1/state", name=name)
     if existing["versions"] or existing["writer"]:
         print_message(f"the state {name} exists, so the local {directory} is not used")
     else:

@@ -12,11 +12,13 @@ from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.cli.workflow.copies import STAY_ONLINE, wait_for_copy
 from coterie.client.calls.client import Client
+from coterie.client.calls.connection import quote_segment
 from coterie.features.exec.invocation import FIRST_LINE, LAST_LINE, STEP
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
+    from coterie.features.exec.documents import InputCopiesDocument
     from coterie.formats.documents import MapDocument, RunDocument
 
 BAR_CHARS: Final = 24
@@ -34,8 +36,8 @@ _SAVE: Final = re.compile(r"State (\S+ )?saved: ")
 def secure_inputs(client: Client, run: str) -> None:
     """Give the run's files to other machines, and say whether this one is still needed."""
     try:
-        is_copied = client.post(f"/v1/exec/{run}/copies", timeout_s=COPY_S_MAX)["is_copied"]
-        if not is_copied:
+        copies: InputCopiesDocument = client.post(f"/v1/exec/{quote_segment(run)}/copies", timeout_s=COPY_S_MAX)
+        if not copies["is_copied"]:
             print_message(STAY_ONLINE)
         elif wait_for_copy(client, run):
             print_message("other machines have the run's files, so this one may go offline")

@@ -20,7 +20,7 @@ from coterie.formats.humanize import format_binary_size
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
-    from coterie.features.state.documents import NamedStateDocument, NamedStatesDocument
+    from coterie.formats.documents import NamedStateDocument, NamedStatesDocument
 
 REQUEST_S_MAX: Final = 7200.0
 """The daemon asks the other machines, and may have to copy a state."""

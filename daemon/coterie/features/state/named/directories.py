@@ -16,7 +16,7 @@ from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
-    from coterie.features.state.documents import NamedStateDocument
+    from coterie.formats.documents import NamedStateDocument
 
 TRANSFER_S_MAX: Final = 7200.0
 """The daemon may first have to fetch the state, or to copy it afterward."""

@@ -10,9 +10,9 @@ from fastapi import Depends, Query, Request
 from coterie.api.routing import Routes
 from coterie.api.streams import StreamResponse
 from coterie.api.uploads import read_with_timeout
+from coterie.cluster.named_state_views import NamedStatesView, NamedStateView, StateProblemsView
 from coterie.features.state.named.service import NamedService, Selection
 from coterie.features.state.named.tree_stream import encode_tree
-from coterie.features.state.named.views import NamedStatesView, NamedStateView, StateProblemsView
 from coterie.features.state.snapshots import ENTRIES_MAX, STATE_BYTES_MAX
 from coterie_protocols.names import RunId
 

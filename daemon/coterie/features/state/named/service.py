@@ -8,13 +8,13 @@ from functools import partial
 
 import trio
 
+from coterie.cluster.named_state_views import NamedStateView, StateVersionView
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.client import NamedClient
 from coterie.features.state.named.keeper import ask_voters, read_settled
 from coterie.features.state.named.record import Record, Revision, Version
 from coterie.features.state.named.survey import Survey, Unavailable, format_arguments, name_repository
 from coterie.features.state.named.tree_stream import TreeDecoder
-from coterie.features.state.named.views import NamedStateView, StateVersionView
 from coterie.features.state.snapshots import Snapshot
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
