@@ -78,14 +78,13 @@ class Bench:
 
 def measure_latency(bench: Bench) -> Iterator[Figure]:
     peer = bench.daemons[1].client.status()["peer"]
-    (bench.tree / "one.yml").write_text(
-        json.dumps({"on": "push", "jobs": {"a": {"runs-on": peer, "steps": [{"run": "true"}]}}})
-    )
-    rounds = [
-        (bench.exec("--on", peer, "true"), bench.run(*bench.coterie, "submit", "--watch", "one.yml")) for _ in range(9)
-    ]
-    own_s, submit_s = (median(cost.wall_s for cost in costs) for costs in zip(*rounds, strict=True))
-    yield Figure(what="exec -- true", value=own_s, unit="s", goal=1.2 * submit_s, floor=submit_s, floor_is="submit")
+    for name, steps in {"submit": [], "submit with a checkout": [{"uses": "actions/checkout@v4"}]}.items():
+        job = {"runs-on": peer, "steps": [*steps, {"run": "true"}]}
+        (bench.tree / "one.yml").write_text(json.dumps({"on": "push", "jobs": {"a": job}}))
+        submit = (*bench.coterie, "submit", "--watch", "one.yml")
+        rounds = [(bench.exec("--on", peer, "true"), bench.run(*submit)) for _ in range(15)]
+        own_s, submit_s = (median(cost.wall_s for cost in costs) for costs in zip(*rounds, strict=True))
+        yield Figure(what="exec -- true", value=own_s, unit="s", goal=1.2 * submit_s, floor=submit_s, floor_is=name)
 
 
 def measure_empty(bench: Bench) -> Iterator[Figure]:

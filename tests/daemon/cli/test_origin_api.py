@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 
 SERVER = "https://git.example.org"
 

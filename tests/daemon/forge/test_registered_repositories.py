@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
 from coterie_protocols.workflow.authority.repository_scope import get_repository_scope
 from coterie_protocols.workflow.run_metadata import RunMetadata

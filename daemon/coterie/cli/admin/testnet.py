@@ -112,7 +112,8 @@ def run(context: click.Context, /, as_json: bool, file: Path | None, **options: 
     Uses the running testnet if there is one. Otherwise, starts a temporary one.
     """
     from coterie.app.testnet import lifecycle, state
-    from coterie.cli.workflow.file import read_git_facts, read_workflow
+    from coterie.cli.workflow.file import read_workflow
+    from coterie.cli.workflow.git_facts import read_git_facts
 
     directory: Path = options["directory"] or state.get_default_dir()
     inputs, event, path = options["inputs"], options["event"], resolve_workflow_path(file)

@@ -30,7 +30,7 @@ from coterie.cli.render.log_text import join_summaries, print_markdown
 from coterie.cli.render.output import colorize, print_json, print_message
 from coterie.cli.render.run_reporter import LineReporter, SilentReporter, print_summary
 from coterie.cli.runs.recorded_names import load_recorded_names
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
 from coterie.cli.workflow.secret_options import (
     SecretsAndVariables,

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from coterie.app.local.preparation import NotTriggered
 from coterie.cli.render.output import print_error, print_message
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.secret_options import read_payload
 from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import UserError, suggest_names

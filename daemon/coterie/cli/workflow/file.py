@@ -1,27 +1,12 @@
-"""Read and plan a local workflow file, and collect git metadata about its source tree."""
+"""Read and plan a local workflow file."""
 
-import os
-import re
-from collections.abc import Callable, Collection, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
-from typing import Final
 
-from coterie.actions.source.git.git_command import query_git
-from coterie.actions.source.git.repository_names import (
-    EXPLICIT_BARE_ONLY,
-    build_host_facts,
-    build_repository_facts,
-    choose_recorded_name,
-    derive_full_name,
-    list_repository_names,
-)
 from coterie.actions.source.requirements import uses_actions
 from coterie.cli.render.output import colorize, print_message
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
-from coterie_protocols.scheduling.authority.trust import is_dependabot_branch
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
 from coterie_protocols.workflow.model import Plan, Problem
@@ -33,19 +18,6 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 _NO_VARIABLES: Mapping[str, str] = {}
-TITLE_CHARS_MAX: Final = 256
-"""GitHub's limit on the length of titles."""
-_LOCAL, _REMOTE = "refs/heads/", "refs/remotes/origin/"
-_GIT_QUERIES: Final = {
-    "commit": ("log", "--max-count=1", "--no-show-signature", "--format=%H%n%P%n%s"),
-    "ref": ("symbolic-ref", "-q", "HEAD"),
-    "config": ("config", "--get-regexp", r"^(remote\.origin\.url|user\.name)$"),
-    "branches": (
-        *("for-each-ref", "--format=%(refname) %(symref) %(objectname)", f"{_REMOTE}HEAD"),
-        *(f"{kind}{name}" for kind in (_LOCAL, _REMOTE) for name in ("main", "master")),
-    ),
-}
-_TAG_QUERY: Final = ("describe", "--tags", "--exact-match")
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,70 +96,3 @@ def read_called_workflows(root: Path, text: str) -> dict[str, str]:
         if called_text is not None:
             called.add(name, called_text)
     return called.sources
-
-
-def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequence[str]]] = dict) -> RunMetadata:
-    """Query git for sha, ref, ref_name, ref_type, repository, origin (or `folder`), default_branch and actor.
-
-    Also return the title and base_sha that a pull request for the commit would have. Outside a working tree, only
-    `folder` is returned. A repository that has no host is named according to `get_recorded`, which is called only then.
-    """
-    queries = dict(_GIT_QUERIES)
-    root = os.path.realpath(directory)
-    if not (directory / ".git").exists():
-        queries["folder"] = ("rev-parse", "--show-toplevel")
-    with ThreadPoolExecutor(len(queries)) as pool:  # process startup dominates each query
-        outputs = pool.map(partial(_run_query, directory), queries.values())
-    results = dict(zip(queries, outputs, strict=True))
-    root = results.get("folder") or root
-    config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
-    url = config.get("remote.origin.url", "") if os.path.exists(os.path.join(root, ".git")) else ""
-    paths = list_repository_names(root, url)
-    names = build_repository_facts(paths) | build_host_facts(url)
-    api_url = os.environ.get("GITHUB_API_URL", "").rstrip("/")
-    if names.server_url and api_url == f"{names.server_url}/api/v1":  # detecting Gitea would delay every run
-        names |= RunMetadata(api_url=api_url)
-    if not results["commit"]:
-        return names.drop_empty()
-    sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
-    default, base = _find_default_branch(results["branches"])
-    ref = results["ref"]
-    tag = "" if ref else query_git(directory, *_TAG_QUERY)
-    facts = RunMetadata(
-        sha=sha,
-        ref=ref or (f"refs/tags/{tag}" if tag else ""),
-        ref_name=ref.removeprefix("refs/heads/") or tag,
-        ref_type="branch" if ref else "tag" if tag else "",
-        repository=choose_recorded_name(paths, get_recorded()) if names.folder else derive_full_name(root, url),
-    )
-    details = RunMetadata(
-        default_branch=default,
-        dependabot_ref="" if base == sha else _find_dependabot_branch(directory),
-        base_sha=base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
-        title=title[:TITLE_CHARS_MAX],
-        actor="-".join(re.findall(r"[^\W_]+", config.get("user.name", ""))),  # GitHub logins contain no spaces
-    )
-    return (facts | names | details).drop_empty()
-
-
-def _find_dependabot_branch(directory: Path) -> str:
-    """Return the ref of a local or remote branch of Dependabot's that ends at HEAD, if there is one."""
-    refs = _run_query(directory, ("for-each-ref", "--format=%(refname)", "--points-at=HEAD", _LOCAL, "refs/remotes/"))
-    names = (re.sub(r"^refs/remotes/[^/]+/", _LOCAL, name) for name in refs.split("\n"))
-    return next(filter(is_dependabot_branch, names), "")
-
-
-def _find_default_branch(ref_listing: str) -> tuple[str, str]:
-    """Return the name and head commit of the origin's default branch, or else of a local main or master."""
-    rows = (line.split(" ") for line in ref_listing.split("\n") if line)
-    refs = {name: (target, commit) for name, target, commit in rows}
-    target, commit = refs.get(f"{_REMOTE}HEAD", ("", ""))
-    if target:
-        return target.removeprefix(_REMOTE), commit
-    local_ref = next((name for name in refs if name.startswith(_LOCAL)), "")
-    name = local_ref.removeprefix(_LOCAL)
-    return name, refs[f"{_REMOTE}{name}" if f"{_REMOTE}{name}" in refs else local_ref][1] if local_ref else ""
-
-
-def _run_query(directory: Path, query: tuple[str, ...]) -> str:
-    return query_git(directory, *EXPLICIT_BARE_ONLY, *query)

@@ -94,7 +94,8 @@ def _show_plan(file: Path, event: str | None, as_json: bool, graph: GraphFormat 
 def _show_actions_plan(
     file: Path, event: str | None, as_json: bool, graph: GraphFormat | None, output: Path | None
 ) -> None:
-    from coterie.cli.workflow.file import read_git_facts, read_workflow
+    from coterie.cli.workflow.file import read_workflow
+    from coterie.cli.workflow.git_facts import read_git_facts
     from coterie_protocols.workflow.planning.plan_report import plan_to_json
 
     workflow = read_workflow(file, event, {}, False, read_git_facts(file.absolute().parent))

@@ -62,7 +62,8 @@ def build_submission(
     from coterie.actions.source.requirements import has_action_lock, uses_actions
     from coterie.cli.cluster.secrets import load_workflow_variables
     from coterie.cli.runs.recorded_names import fetch_recorded_names
-    from coterie.cli.workflow.file import needs_source, read_called_workflows, read_git_facts, read_workflow
+    from coterie.cli.workflow.file import needs_source, read_called_workflows, read_workflow
+    from coterie.cli.workflow.git_facts import read_git_facts
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
     from coterie.system.input_files import read_workflow_text

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.recorded_names import fetch_recorded_names
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
 from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch

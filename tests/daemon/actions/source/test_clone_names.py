@@ -12,7 +12,7 @@ from coterie.actions.source.git.repository_names import (
     derive_full_name,
     find_repository_names,
 )
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.forge.repositories.directories import derive_repository_name
 from coterie.forge.repositories.git import open_repository
 from coterie_protocols.workflow.authority.repository_scope import get_repository_scope

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.actions.action_sources import ActionSources
-from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.git_facts import read_git_facts
 from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
 from support.git_repository import WorkTree
 
