@@ -1,7 +1,8 @@
 """Computes the times of cron schedules in a time zone, following GitHub's rules.
 
 An expression has five fields. The names JAN-DEC and SUN-SAT are allowed, weekdays are 0-6, and ranges must ascend.
-`L`, `#` and `?` are not supported.
+`L`, `#` and `?` are not supported. A step may exceed its range, as in `*/24`: GitHub's editor rejects that, but its
+scheduler runs it (fly-apps/laravel-docker#14).
 
 When daylight saving time starts, a time in the skipped hour is due at the transition. When it ends, a time in the
 repeated hour is due once. Schedules without a fixed hour (`*/5 * * * *`) are unaffected.
@@ -187,7 +188,7 @@ def _explain_invalid(cron: str) -> str:
 def _is_valid_item(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> bool:
     """Return whether the item is `*`, a value or a range, optionally followed by `/` and a step."""
     first, slash, step = item.partition("/")
-    if slash and (_parse_number(step) or 0) not in range(max(minimum, 1), maximum + 1):
+    if slash and not _parse_number(step):
         return False
     if first == "*":
         return True

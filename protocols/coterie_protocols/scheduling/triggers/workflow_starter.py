@@ -259,7 +259,7 @@ class WorkflowStarter:
     def _update_block(self, due: _DueTrigger, now: Instant) -> None:
         """Block a trigger while it may not start. The rank-based delay restarts when the block is lifted."""
         unblock_delay_s = self._get_common_block(now)
-        if unblock_delay_s is None and self._must_wait_for_previous(due):
+        if unblock_delay_s is None and (self._must_wait_for_previous(due) or self._follows_other_schedule(due)):
             unblock_delay_s = 0.0
         if unblock_delay_s is None and due.unblock_delay_s is not None:
             due.opens_at = max(due.opens_at, now.monotonic + due.unblock_delay_s)
@@ -332,6 +332,20 @@ class WorkflowStarter:
         if any(other.at_ms < due.at_ms for other in missed):
             return True
         return any(run.get_ended_ms(self.state.authority) is None for run in self._get_scheduled_runs(op.name))
+
+    def _follows_other_schedule(self, due: _DueTrigger) -> bool:
+        """Return whether another schedule of the workflow starts first, unless its first attempt has failed.
+
+        A run's number and its `overlap` depend on the runs that are already recorded.
+        """
+        if due.start.event != SCHEDULE or len(due.start.register.schedules) == 1:
+            return False
+        own = due.start.trigger_key
+        return any(
+            (other.at_ms, key.key) < (due.at_ms, own.key) and self.state.get_run_for_trigger(key) is None
+            for key, other in self._due_times.items()
+            if key.workflow == own.workflow and other.is_missed == due.is_missed and other.attempts <= 1
+        )
 
     def _get_scheduled_runs(self, workflow: str) -> Iterator[Run]:
         """Return the most recent scheduled runs of a workflow, newest first."""

@@ -61,6 +61,11 @@ def test_days_of_the_week_end_with_saturday() -> None:
     assert days == ["Mon", "Thu", "Mon", "Thu"]
 
 
+@pytest.mark.parametrize("cron", ["0 */24 * * *", "0 */72 * * *", "*/60 0 * * *", "0 0/24 * * *"])
+def test_a_step_beyond_the_range_selects_the_first_value(cron: str) -> None:
+    assert following(cron, "UTC", "2026-01-01", 2) == ["2026-01-02T00:00+00:00", "2026-01-03T00:00+00:00"]
+
+
 def test_impossible_date_is_never_due() -> None:
     assert check_schedule("0 0 30 2 *") is None
     assert find_next_time("0 0 30 2 *", "UTC", 0) is None

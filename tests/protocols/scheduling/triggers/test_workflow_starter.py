@@ -214,6 +214,14 @@ def test_skip_starts_nothing_while_the_last_run_is_active() -> None:
     assert starts(stage.wait(40.0)) == [(180.0, tick(3))]
 
 
+@pytest.mark.parametrize(("overlap", "followers"), [("allow", 1), ("skip", 0)])
+def test_simultaneous_schedules_start_one_after_another(overlap: str, followers: int) -> None:
+    stage = make_harness(register(overlap=overlap, schedules=(("*/1 * * * *", "UTC"), *EVERY_MINUTE)))
+    happened = stage.wait(60.0)
+    assert starts(happened) == [(60.0, tick(1))]
+    assert len(of(launch(stage, happened), StartWorkflow)) == followers
+
+
 def test_cancel_stops_the_last_run_for_the_new_one() -> None:
     stage = make_harness(register(overlap="cancel"))
     run = of(launch(stage, stage.wait(60.0)), Reply)[0].run
