@@ -111,7 +111,7 @@ class RefRules:
             await self.require_unprotected(update, await copy.classify(update))
             if update.ref == default_ref and not update.new:
                 raise RelayError("the job's token cannot delete the default branch")
-            if update.new and await copy.changes_workflows(update, update.ref == default_ref):
+            if update.new and await copy.changes_workflows(update, default_ref):
                 raise RelayError(WORKFLOWS_DENIED)
             if update.new:
                 await self.check_messages(await copy.read_new_messages(update, update.ref == default_ref))

@@ -115,7 +115,7 @@ class Quarantine:
         raw = await self.run_git("cat-file", "--batch", stdin=await self.run_git("rev-list", *walk))
         return raw + await self.run_git("rev-list", "--encoding=none", "--format=%B", *walk)
 
-    async def changes_workflows(self, update: RefUpdate, is_default_branch: bool) -> bool:
+    async def changes_workflows(self, update: RefUpdate, default_ref: str) -> bool:
         """Return whether a peeled update introduces a version of the workflow files that no person has pushed.
 
         On the default branch, whose schedules run, any difference counts.
@@ -126,7 +126,8 @@ class Quarantine:
         commits = [line.split() for line in listing.splitlines()]
         if len(commits) > NEW_COMMITS_MAX:
             raise GitFailed(f"a job may push at most {NEW_COMMITS_MAX} commits at once")
-        ids = list({update.ref, update.new, *(id_ for commit in commits for id_ in commit)})
+        tips = list(filter(None, (update.old, await self.read_ref(default_ref))))
+        ids = list({update.ref, update.new, *tips, *(id_ for commit in commits for id_ in commit)})
         trees = await self.resolve([f"{id_}:{directory}" for id_ in ids for directory in WORKFLOW_DIRS])
         count = len(WORKFLOW_DIRS)
         workflows = {id_: tuple(trees[index * count : (index + 1) * count]) for index, id_ in enumerate(ids)}
@@ -136,12 +137,14 @@ class Quarantine:
             filter(None, workflows[update.new])
         ):
             return True
-        if is_default_branch and workflows[update.new] != workflows[update.ref]:
+        if update.ref == default_ref and workflows[update.new] != workflows[update.ref]:
             return True
-        # A new history, as on a `gh-pages` branch, starts without any workflows.
+        # A new history, as on a `gh-pages` branch, starts without any workflows. A squash has those of a tip.
+        current = [workflows[tip] for tip in tips]
         return any(
             workflows[commit] not in ([workflows[parent] for parent in parents] or [_NO_WORKFLOWS])
             for commit, *parents in commits
+            if workflows[commit] not in current
         )
 
 

@@ -42,6 +42,7 @@ async def test_a_push_arrives_and_is_recorded_as_the_jobs(tmp_path, bare, scheme
         ("git mv .github .gitea && git commit -qm move && git push origin HEAD:other", "cannot change workflow files"),
         ("git rm -qr .github && git commit -qm none && git push origin HEAD:other", "cannot change workflow files"),
         ("git push origin $(seq -f HEAD:refs/heads/b%g 101)", "at most 100 refs in one push"),
+        (f"git checkout -q --orphan a && {EDIT_WORKFLOW} && git push origin a", "cannot change workflow files"),
         ("git push origin :main", "cannot delete the default branch"),
         (f"{COMMIT} && git push origin HEAD:refs/replace/$(git rev-parse HEAD~)", "only branches, tags and notes"),
         ("git push origin HEAD:refs/heads/refs/pull/1/head", "name starts with refs/"),
@@ -64,6 +65,15 @@ async def test_branches_that_add_no_workflow_version_can_be_pushed_and_deleted(t
     async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
         result = await job.run_in_checkout(script)
     assert bare.git("branch", "--format=%(refname:short)").split() == ["main", "pages"], result.stdout
+
+
+@pytest.mark.parametrize("branch", ["main", "data"])
+async def test_a_history_can_be_squashed(tmp_path, bare, branch):
+    script = f"git checkout -q --orphan squashed && {COMMIT} && git push -f origin HEAD:{branch}"
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        result = await job.run_in_checkout(script)
+    assert result.returncode == 0, result.stdout
+    assert bare.git("rev-list", "--count", branch) == "1"
 
 
 async def test_a_malformed_tree_of_a_fork_cannot_hide_a_workflow(tmp_path, bare):
