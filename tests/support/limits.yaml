@@ -228,6 +228,7 @@ Polling and events:
   coterie.cluster.singleton_tasks:REJECTIONS_MAX:
     Consecutive rejections of its token after which a machine leaves an owner to the others
   coterie.cluster.singleton_tasks:STEP_DOWN_S: Time for which it does so
+  coterie.forge.repositories.forge_queries:FAILED_QUERIES_MAX: Failed queries in one poll of an owner
   coterie.forge.repositories.forge_queries:OPEN_PULL_REQUESTS_MAX: Open pull requests that a poll reads
   coterie.forge.repositories.forge_queries:NEW_CLOSED_PULL_REQUESTS_MAX:
     Pull requests that a poll reads among those opened and closed since the previous poll

@@ -116,6 +116,8 @@ class FakeForge:
     """Organizations that require single sign-on, for which no token is authorized."""
     page_max: int = 100
     """The largest GraphQL page size. Larger queries fail with status 502."""
+    batch_max: int = 100
+    """The same for named repositories. Source: "Rate limits and query limits for the GraphQL API", timeouts."""
     queued_replies: list[Reply] = field(default_factory=list)
     """Canned responses for the next requests, regardless of their route."""
     routes: dict[str, Route] = field(default_factory=dict)

@@ -35,6 +35,8 @@ def handle_graphql(call: RouteCall) -> Reply:
     def resolve(source: dict[str, Any], info: graphql.GraphQLResolveInfo, **arguments: Any) -> Any:
         if arguments.get("first", 0) > call.forge.page_max:
             raise _PageTooLargeError
+        if info.field_name == "repository" and call.body["query"].count("repository(") > call.forge.batch_max:
+            raise _PageTooLargeError
         if info.field_name == "pullRequests" and not call.forge.allows(call.token, "pull_requests", "read"):
             return RuntimeError(NOT_ACCESSIBLE, "FORBIDDEN")
         value = source[info.field_name]

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from coterie.forge.repositories.forge_queries import Document
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
+from coterie_protocols.workflow.events.trigger_filters import JOINED_STACK, get_string_at
 from coterie_protocols.workflow.model import Json
 
 UNOPENED: Final = {"head": "-"}
@@ -47,6 +48,7 @@ def describe_pull_request(pull_request: Document) -> dict[str, str]:
     state = {
         "head": str(pull_request["head"]["sha"]),
         "base": str(pull_request["base"]["ref"])[:NOTE_CHARS_MAX],
+        "stack": get_string_at(pull_request, "stack", "base", "ref")[:NOTE_CHARS_MAX],
         **{name: _hash(pull_request.get(name)) for name in _TEXTS},
         **{name: "1" for name in _FLAGS if flags.get(name)},
         **{name: "\n".join(_get_items(pull_request, name)) for name in _LISTS},
@@ -66,6 +68,8 @@ def list_pull_request_activities(old: State, pull_request: Document) -> list[Act
     activities: list[Activity] = []
     if old["head"] != new["head"]:
         activities.append(Activity("synchronize", payload={"before": old["head"], "after": new["head"]}))
+    elif new.get("stack") not in (None, old.get("stack"), new["base"]):
+        activities.append(Activity("opened", _hash(new["stack"]), {JOINED_STACK: True}))
     changes: dict[str, Json] = {name: {} for name in _TEXTS if old.get(name) != new.get(name)}
     if old.get("base") != new["base"]:
         changes["base"] = {"ref": {"from": old.get("base", "")}}

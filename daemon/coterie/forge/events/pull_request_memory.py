@@ -53,7 +53,7 @@ class PullRequestMemory:
         if len(self._open) > RECENT_ITEMS and differing <= self.held.keys() and now < self._whole_at:
             items = await list_updated_pull_requests(api, full_name, self._since)
         is_whole = not items
-        if not items and (items := await list_pull_requests(api, full_name, is_new)) is None:
+        if not items and (items := await list_pull_requests(api, full_name, is_new, states)) is None:
             return None
         listed = {int(item["number"]): item for item in items}
         known = ({} if is_whole else self._open) | {key: describe_pull_request(item) for key, item in listed.items()}

@@ -1,13 +1,18 @@
 """The questions that polling asks a forge about one repository. All answers are untrusted input."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from datetime import datetime
+from http import HTTPStatus
+from math import inf
 from typing import Any, Final
 
+import trio
+
 from coterie.forge.client.api import GitHubApi
-from coterie.forge.client.responses import ApiError, GraphQLResponse, build_api_error
+from coterie.forge.client.responses import ApiError, GraphQLResponse, RateLimited, build_api_error
 from coterie.forge.discovery.rest_source import NOT_FOUND
 
 OPEN_PULL_REQUESTS_MAX: Final = 1000
@@ -18,6 +23,9 @@ RELEASES_MAX: Final = 1000
 RECENT_ITEMS: Final = 20
 """The number of closed pull requests and releases that every poll reads."""
 BATCH_SIZE: Final = 100
+SMALL_BATCHES_S: Final = 3600.0
+FAILED_QUERIES_MAX: Final = 16
+"""Enough for one poll to isolate two broken repositories of a batch."""
 OVERLAP_S: Final = 60.0
 """How much of a list of recent changes is read again, because the forge may show a change later than its time."""
 _ACTIVITY: Final = """
@@ -78,20 +86,49 @@ def supports_batches(api: GitHubApi) -> bool:
     return bool(api.host.graphql and api.token)
 
 
-async def fetch_statuses(api: GitHubApi, names_by_id: Mapping[str, str]) -> dict[str, RepositoryStatus | None]:
-    """Return the status of each repository by the forge's ID, as `fetch_status` does. Raise ApiError on failure."""
-    if not supports_batches(api):
-        return {host_id: await fetch_status(api, name, host_id) for host_id, name in names_by_id.items()}
-    statuses = dict[str, RepositoryStatus | None]()
-    for query in build_status_queries(api, names_by_id):
-        response = await api.graphql(f"query({query.declarations}) {{ {query.fields} }}", query.variables)
-        if any(error.get("type") == "FORBIDDEN" and len(error.get("path") or ()) > 1 for error in response.errors):
-            # A field that the token may not read, such as the pull requests, makes the whole repository null.
-            statuses |= {host_id: await fetch_status(api, name, host_id) for host_id, name in query.items}
+@dataclass(slots=True)
+class BatchLimit:
+    """How many repositories of an owner fit in a query. GitHub ends one after 10 s, and charges extra for that."""
+
+    _size: int = BATCH_SIZE
+    _expires_at: float = -inf
+
+    @property
+    def size(self) -> int:
+        return self._size if trio.current_time() < self._expires_at else BATCH_SIZE
+
+    def reduce(self, size: int) -> None:
+        self._size = size
+        self._expires_at = trio.current_time() + SMALL_BATCHES_S
+
+
+async def fetch_statuses(
+    api: GitHubApi, names_by_id: Mapping[str, str], limit: BatchLimit | None = None
+) -> dict[str, RepositoryStatus | None]:
+    """Return the status of each repository by the forge's ID, as `fetch_status` does.
+
+    A query that fails is divided, and the repositories that still fail are omitted. Raise ApiError if all do.
+    """
+    limit = limit or BatchLimit()
+    pending = deque(build_status_queries(api, names_by_id, limit.size if supports_batches(api) else 1))
+    answered: list[StatusQuery] = []
+    failures: list[ApiError] = []
+    while pending and len(failures) < FAILED_QUERIES_MAX:
+        query = pending.popleft()
+        try:
+            await query.send()
+        except ApiError as error:
+            if isinstance(error, RateLimited) or not (error.status == HTTPStatus.OK or error.status >= 500):
+                raise
+            failures.append(error)
+            pending.extendleft(query.divide())
         else:
-            query.read(response)
-            statuses |= query.statuses
-    return statuses
+            answered.append(query)
+    if failures and not answered:
+        raise failures[0]
+    if failures:
+        limit.reduce(max(len(query.items) for query in answered))
+    return {host_id: status for query in answered for host_id, status in query.statuses.items()}
 
 
 @dataclass(slots=True)
@@ -121,22 +158,39 @@ class StatusQuery:
         indexes = range(len(self.items))
         return " ".join(f"r{index}: repository(owner: $o{index}, name: $n{index}) {{{selection}}}" for index in indexes)
 
+    def divide(self) -> list["StatusQuery"]:
+        half = len(self.items) // 2
+        return [StatusQuery(self.api, items) for items in (self.items[:half], self.items[half:])] if half else []
+
+    async def send(self) -> None:
+        """Fill in `statuses`. Raise ApiError on failure."""
+        if supports_batches(self.api):
+            response = await self.api.graphql(f"query({self.declarations}) {{ {self.fields} }}", self.variables)
+            # A field that the token may not read, such as the pull requests, makes the whole repository null.
+            forbidden = (error.get("path") or () for error in response.errors if error.get("type") == "FORBIDDEN")
+            if all(len(path) <= 1 for path in forbidden):
+                self.read(response)
+                return
+        self.statuses = {host_id: await fetch_status(self.api, name, host_id) for host_id, name in self.items}
+
     def read(self, response: GraphQLResponse) -> None:
-        """Fill in `statuses`. Raise ApiError if the response is incomplete."""
+        """Fill in `statuses`, except for the repositories that have failed. Raise ApiError if all have."""
         missing = {tuple(error.get("path") or ()) for error in response.errors if error.get("type") == "NOT_FOUND"}
         with response.response.read():
             for index, (host_id, _) in enumerate(self.items):
                 node = response.data[f"r{index}"]
                 if node is None and (f"r{index}",) not in missing:  # a server error must not look like a deletion
-                    token = self.api.token
-                    raise build_api_error("GraphQL", response.response, token.source if token else "")
+                    continue
                 self.statuses[host_id] = _parse_node(node) if node and str(node["databaseId"]) == host_id else None
+        if not self.statuses:
+            token = self.api.token
+            raise build_api_error("GraphQL", response.response, token.source if token else "")
 
 
-def build_status_queries(api: GitHubApi, names_by_id: Mapping[str, str]) -> list[StatusQuery]:
-    """Return one query per BATCH_SIZE repositories."""
+def build_status_queries(api: GitHubApi, names_by_id: Mapping[str, str], size: int = BATCH_SIZE) -> list[StatusQuery]:
+    """Return one query per `size` repositories."""
     items = list(names_by_id.items())
-    return [StatusQuery(api, items[start : start + BATCH_SIZE]) for start in range(0, len(items), BATCH_SIZE)]
+    return [StatusQuery(api, items[start : start + size]) for start in range(0, len(items), size)]
 
 
 def _parse_node(node: Document) -> RepositoryStatus:
@@ -145,21 +199,25 @@ def _parse_node(node: Document) -> RepositoryStatus:
 
 
 async def list_pull_requests(
-    api: GitHubApi, full_name: str, is_new: Callable[[Document], bool] = lambda _: False
+    api: GitHubApi, full_name: str, is_new: Callable[[Document], bool] = lambda _: False, known: Collection[int] = ()
 ) -> list[Document] | None:
     """Return the open pull requests and the most recently created closed ones, or None after a 404.
 
+    Beyond OPEN_PULL_REQUESTS_MAX, only those with a `known` number are returned, because others would seem reopened.
     The list of closed ones continues until a page has none that `is_new`. Raise ApiError on any other failure.
     """
     path = f"/repos/{full_name}/pulls"
-    pages = OPEN_PULL_REQUESTS_MAX // api.host.dialect.page_items
+    pages = (OPEN_PULL_REQUESTS_MAX + len(known)) // api.host.dialect.page_items
     opened = await _list(api, path, {"state": "open", **api.host.dialect.recently_updated_first}, pages)
     closed_pages = NEW_CLOSED_PULL_REQUESTS_MAX // RECENT_ITEMS
     # Both forges sort by creation by default, so comments on old pull requests cannot displace new ones.
     closed = await _list(
         api, path, {"state": "closed", **_limit_page(api)}, closed_pages, lambda page: any(map(is_new, page))
     )
-    return None if opened is None or closed is None else [*opened, *closed]
+    if opened is None or closed is None:
+        return None
+    further = [item for item in opened[OPEN_PULL_REQUESTS_MAX:] if item.get("number") in known]
+    return [*opened[:OPEN_PULL_REQUESTS_MAX], *further, *closed]
 
 
 async def list_updated_pull_requests(api: GitHubApi, full_name: str, since: float) -> list[Document] | None:

@@ -23,7 +23,7 @@ from coterie.forge.events.pushers import Pushers
 from coterie.forge.events.releases import have_releases_changed
 from coterie.forge.hosts import is_public_host, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
-from coterie.forge.repositories.forge_queries import fetch_statuses
+from coterie.forge.repositories.forge_queries import BatchLimit, fetch_statuses
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.sync.added import AddedRepositories, RepositoryGone
@@ -113,6 +113,7 @@ class AddedPoller:
     _absences: Absences = field(default_factory=Absences)
     _activities: dict[tuple[str, str, str], OwnerActivity] = field(default_factory=dict)
     """By host, owner and digest of the token."""
+    _batch_limits: dict[tuple[str, str, str], BatchLimit] = field(default_factory=dict)
     _started_at: float = -inf
     _heard_at: dict[PeerId, float] = field(default_factory=dict[PeerId, float])
     """When each other poller's first announcement since the start was noticed."""
@@ -322,12 +323,13 @@ class AddedPoller:
     async def _fetch_versions(self, batch: Sequence[Target]) -> Mapping[str, str]:
         """Return the versions that the forge offers, by its IDs. Raise UserError on failure."""
         api = await self.added.get_api(*batch[0])
-        if not api.host.dialect.has_owner_feeds:
-            statuses = await fetch_statuses(api, {entry.host_id: repository.full_name for repository, entry in batch})
-            self.added.record_statuses({entry.id: statuses[entry.host_id] for _, entry in batch})
-            return {host_id: status.version for host_id, status in statuses.items() if status}
         owner = batch[0][0].full_name.partition("/")[0].lower()
         key = api.host.web, owner, api.token.digest if api.token else ""
+        if not api.host.dialect.has_owner_feeds:
+            names = {entry.host_id: repository.full_name for repository, entry in batch}
+            statuses = await fetch_statuses(api, names, self._batch_limits.setdefault(key, BatchLimit()))
+            self.added.record_statuses({entry.id: statuses.get(entry.host_id) for _, entry in batch})
+            return {host_id: status.version for host_id, status in statuses.items() if status}
         versions = await self._activities.setdefault(key, OwnerActivity(owner)).fetch_versions(api)
         listeners = sorted(filter(self._awaits_releases, self._list_states(batch)), key=lambda s: s.releases_checked_at)
         for state in listeners[:RELEASE_CHECKS_PER_POLL_MAX]:

@@ -64,7 +64,7 @@ class RepositoryLister:
             return summaries
         active, statuses = _list_active(scanner, is_allowed), dict(query.statuses if query else {})
         statuses |= await fetch_statuses(api, _map_names(item for item in active if item.host_id not in statuses))
-        for remote in active:
+        for remote in (item for item in active if item.host_id in statuses):
             status = statuses[remote.host_id]
             current = status and (status.full_name, status.default_branch, status.is_archived)
             if current != (remote.full_name, remote.default_branch, False):

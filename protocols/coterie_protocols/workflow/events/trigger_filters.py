@@ -30,6 +30,8 @@ SKIP_MARKERS: Final = ("[skip ci]", "[ci skip]", "[no ci]", "[skip actions]", "[
 
 A final `skip-checks: true` line has the same effect. Source: docs.github.com, "Skipping workflow runs".
 """
+JOINED_STACK: Final = "joined_stack"
+"""Marks an `opened` event for the workflows that match only the base of a stack. Source: github/gh-stack, faq.md."""
 _BRANCH_PREFIX: Final = "refs/heads/"
 _TAG_PREFIX: Final = "refs/tags/"
 
@@ -134,7 +136,12 @@ def _check_ref(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
         case "push":
             return _check_push(trigger, payload)
         case "pull_request" | "pull_request_target":
-            branch = get_string_at(payload, "pull_request", "base", "ref")
+            base = get_string_at(payload, "pull_request", "base", "ref")
+            if payload.get(JOINED_STACK) and not _check_ref_name(
+                "branch", base, trigger.branches, trigger.branches_ignore
+            ):
+                return "it already applied before the pull request joined a stack"
+            branch = get_string_at(payload, "pull_request", "stack", "base", "ref") or base
         case "merge_group":
             branch = get_string_at(payload, "merge_group", "base_ref")
         case "workflow_run":
