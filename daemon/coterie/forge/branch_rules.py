@@ -3,7 +3,7 @@
 Source: GitHub's REST reference for branches, branch protection and rules, and Gitea's for branches.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, Final, Literal
@@ -47,12 +47,22 @@ class RequiredCheck:
         return context == self.name or matches_glob(context, self.name)
 
 
+@dataclass(frozen=True, slots=True)
+class OtherRule:
+    """A rule of a ruleset that does not require checks. It may require deployments to `environments`."""
+
+    kind: str
+    environments: tuple[str, ...]
+
+
 def is_required(context: str, rules: Sequence[RequiredCheck] | None) -> bool:
     """Return whether a rule may require a name. If the rules are unknown, any name may be required."""
     return rules is None or any(check.matches(context) for check in rules)
 
 
-async def fetch_branch_rules(api: GitHubApi, full_name: str, branches_max: float = inf) -> list[RequiredCheck] | None:
+async def fetch_branch_rules(
+    api: GitHubApi, full_name: str, branches_max: float = inf, on_other: Callable[[OtherRule], None] = lambda _: None
+) -> list[RequiredCheck] | None:
     """Return the required checks of all protected branches, or None if they cannot all be read. May raise ApiError.
 
     On GitHub, each protected branch takes a request, so a caller that asks often should pass `branches_max`.
@@ -66,7 +76,7 @@ async def fetch_branch_rules(api: GitHubApi, full_name: str, branches_max: float
             return None
         by_rule: dict[object, RequiredCheck] = {}
         for name, checks in branches:
-            for check in (*checks, *await _fetch_ruleset_checks(api, base, name)):
+            for check in (*checks, *await _fetch_ruleset_checks(api, base, name, on_other)):
                 key = check.name, check.ruleset or name
                 by_rule[key] = replace(check, branches=(*by_rule[key].branches, name)) if key in by_rule else check
         return list(by_rule.values())
@@ -96,9 +106,15 @@ async def _fetch_actions_id(api: GitHubApi) -> int | None:
         return None
 
 
-async def _fetch_ruleset_checks(api: GitHubApi, base: str, branch: str) -> list[RequiredCheck]:
+async def _fetch_ruleset_checks(
+    api: GitHubApi, base: str, branch: str, on_other: Callable[[OtherRule], None]
+) -> list[RequiredCheck]:
     def read(rule: Mapping[str, Any]) -> Iterator[RequiredCheck]:
-        for check in rule["parameters"]["required_status_checks"] if rule["type"] == "required_status_checks" else ():
+        if rule["type"] != "required_status_checks":
+            environments = (rule.get("parameters") or {}).get("required_deployment_environments") or ()
+            on_other(OtherRule(str(rule["type"]), tuple(map(str, environments))))
+            return
+        for check in rule["parameters"]["required_status_checks"]:
             yield RequiredCheck(str(check["context"]), (branch,), check.get("integration_id") or 0, rule["ruleset_id"])
 
     try:

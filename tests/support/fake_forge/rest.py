@@ -140,7 +140,7 @@ def get_blob(call: RouteCall, repo: Repo) -> Reply:
 
 def list_workflows(call: RouteCall, repo: Repo) -> Reply:
     """List the workflows and their states, including a dynamic workflow that has no file."""
-    paths = [path for path in sorted(repo.files) if path.startswith(f"{WORKFLOWS}/")]
+    paths = [path for path in sorted(repo.files.keys() - repo.unregistered) if path.startswith(f"{WORKFLOWS}/")]
     paths.append("dynamic/dependabot/dependabot-updates")
     entries = [
         call.forge.description.fill_required(
@@ -160,7 +160,7 @@ def list_workflows(call: RouteCall, repo: Repo) -> Reply:
 def set_workflow_state(call: RouteCall, repo: Repo) -> Reply:
     """Disable or enable a workflow by file name."""
     path = f"{WORKFLOWS}/{call.parameters['workflow_id']}"
-    if path not in repo.files:
+    if path not in repo.files or path in repo.unregistered:
         return make_error_reply(404, "Not Found")
     (repo.disabled.add if call.path.endswith("/disable") else repo.disabled.discard)(path)
     return Reply(204)

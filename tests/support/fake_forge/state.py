@@ -38,6 +38,8 @@ class Repo:
     fork: bool = False
     mirror: bool = False
     fails: bool = False
+    unregistered: set[str] = field(default_factory=set)
+    """The workflows that GitHub neither lists nor finds. Source: trsdn/mcp-server-visio#12."""
     disabled: set[str] = field(default_factory=set)
     """The paths of the disabled workflows."""
     statuses: list[dict[str, Any]] = field(default_factory=list)

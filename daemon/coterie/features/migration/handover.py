@@ -29,6 +29,7 @@ from coterie.features.migration.state import WRITE_DEFAULT_KEY, MigrationState, 
 from coterie.features.migration.unfinished_runs import cancel_waiting_runs
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.client.responses import ApiError, is_denied, is_temporary
+from coterie.forge.client.write_budget import REQUIRED_WRITES
 from coterie.forge.events.events import RepositoryEvent
 from coterie.forge.events.pushes import Refs, read_refs
 from coterie.forge.repositories.forge_queries import list_pull_requests
@@ -87,6 +88,7 @@ class Handover:
                 f"use Gitea 1.24 or later, or a token that can write to Actions, and {_AGAIN}",
             )
         self._require_pollers_online("move", dict.fromkeys(self.files, "moved"))
+        self._require_write_budget()
         await actions.require_status_access()
         await self._poll("the move has not begun")  # it could not finish either
         earlier = self._describe_earlier_attempt()
@@ -114,6 +116,20 @@ class Handover:
         started = await CatchUp(state.workflows, actions, recorded_refs, self.files).start_moved_runs()
         await update_notes(self._node, state.undo_topic, dict.fromkeys(unfinished, ""))
         return [*earlier, *numbering, *_describe_gap(before, after), *started]
+
+    def _require_write_budget(self) -> None:
+        """An interrupted move is exempt, because its workflows may run nowhere until it has finished."""
+        api = self.state.actions.api
+        if not api.host.dialect.has_rate_limits or self.state.list_interrupted():
+            return
+        writes = 1 + len(self._list_active()) + len(self.list_bound())
+        spare = api.limits.write_budget.count_left(trio.current_time()) - REQUIRED_WRITES
+        if writes > spare:
+            raise TryLater(
+                f"the move has not begun, because it takes {writes} writes to the forge, and only {max(spare, 0)} of "
+                "this hour's are not reserved for required checks",
+                f"{_AGAIN} in an hour, or move fewer workflows with -w",
+            )
 
     @asynccontextmanager
     async def _forget_if_denied(self, keys: Iterable[str]) -> AsyncGenerator[None]:
@@ -280,13 +296,16 @@ class Handover:
         return [*notes, *_describe_gap(before, await self._fetch_refs()), *await self._restore_bindings()]
 
     async def _enable(self, file: str) -> list[str]:
+        exists = file in self.state.assessments
         try:
-            await self.state.actions.set_enabled(file, is_enabled=True)
+            if await self.state.actions.set_enabled(file, is_enabled=True):
+                return []
         except ApiError as error:
-            if file in self.state.assessments or not is_denied(error):
+            if exists or not is_denied(error):
                 raise
-            return [f"{file} is not on the default branch, so it stays disabled; if it returns, enable it on the forge"]
-        return []
+        if exists:
+            return [f"the forge has not registered {file}; push a change to that file, so that it runs there"]
+        return [f"{file} is not on the default branch, so it stays disabled; if it returns, enable it on the forge"]
 
     def _get_previous(self, file: str) -> tuple[str, str]:
         """Return a workflow's mode and its state on the forge before the move, or empty strings if it has not moved."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from coterie.features.migration.assessment import describe_link
 from coterie.features.migration.handover import Handover
 from coterie.features.migration.imports import Importer
+from coterie.features.migration.other_rules import find_required_deployments, list_rule_warnings
 from coterie.features.migration.state import MigrationState
 from coterie.features.migration.views import MigrationStep
 from coterie.forge.branch_rules import RequiredCheck
@@ -25,6 +26,7 @@ def complete_obstacles(state: MigrationState, importer: Importer) -> None:
         if item.is_readable and (name := state.find_required_own_name(file)):
             item.obstacles[f"a rule requires its check {name!r}, which a move renames"] = "remove it from the rule"
         item.obstacles.update(_check_environments(item.usage.environments - {""}, importer))
+        item.obstacles.update(find_required_deployments(state.other_rules, item.usage.environments))
     own = {file for file, item in state.assessments.items() if item.obstacles}
     for file in state.assessments.keys() - own:
         item = state.assessments[file]
@@ -129,6 +131,7 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
             f"no machine accepts untrusted code, so pull requests from forks and Dependabot would wait for "
             f"{', '.join(checking)}; on a machine that runs jobs, see: coterie doctor"
         )
+    yield from list_rule_warnings(state.other_rules)
     if state.rules is None:
         yield "the token cannot read the branch rules, so check that none is bound to the forge's Actions"
 

@@ -1,20 +1,20 @@
 """A snapshot of what a migration depends on: the workflows, their states on both sides, and the branch rules."""
 
 import hashlib
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.workflow_modes import UNDO, Mode, list_interrupted, list_touched
 from coterie.features.migration.assessment import Assessment, assess_workflows, describe_link
-from coterie.forge.branch_rules import RequiredCheck, fetch_branch_rules, identify_sources, is_required
+from coterie.forge.branch_rules import OtherRule, RequiredCheck, fetch_branch_rules, identify_sources, is_required
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.events.pushes import Refs, read_refs
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
-from coterie.forge.repositories.forge_actions import ForgeActions, WorkflowStates
+from coterie.forge.repositories.forge_actions import ForgeActions, ForgeState, WorkflowStates
 from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.dialects import Dialect, get_moved_dialect
 from coterie_protocols.errors import UserError
@@ -42,6 +42,7 @@ class MigrationState:
     assessments: dict[str, Assessment]
     forge_states: WorkflowStates
     rules: Sequence[RequiredCheck] | None
+    other_rules: Collection[OtherRule] = ()
 
     @property
     def dialect(self) -> Dialect:
@@ -126,11 +127,18 @@ async def fetch_state(
     refs, workflows = await read_refs(git), CommitWorkflows(starter, subscription, git)
     head, actions = refs.get(subscription.default_ref), ForgeActions(api, repository.full_name)
     assessments = await assess_workflows(workflows, head) if head else {}
-    if rules := await fetch_branch_rules(api, repository.full_name, branches_max):
+    other_rules: set[OtherRule] = set()
+    if rules := await fetch_branch_rules(api, repository.full_name, branches_max, other_rules.add):
         rules = await identify_sources(api, rules, app.id if app and app.serves(api.host) else "")
         for item in assessments.values():
             item.required_names = {name for name in item.list_check_names(api.host.kind) if is_required(name, rules)}
-    return MigrationState(workflows, actions, refs, assessments, await actions.fetch_states(), rules)
+    states = await actions.fetch_states()
+    if states.default == "active":  # a moved workflow that the forge does not list runs only here
+        moved: dict[str, ForgeState] = {
+            file: "disabled" for file in assessments if subscription.get_mode(file) == "moved"
+        }
+        states = replace(states, listed={**moved, **states.listed})
+    return MigrationState(workflows, actions, refs, assessments, states, rules, other_rules)
 
 
 def build_binding_key(check: RequiredCheck) -> str:

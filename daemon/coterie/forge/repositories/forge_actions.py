@@ -131,8 +131,16 @@ class ForgeActions:
                 raise
             return None
 
-    async def set_enabled(self, file: str, *, is_enabled: bool) -> None:
-        await self.api.send("PUT", f"{self._base}/workflows/{quote(file)}/{'enable' if is_enabled else 'disable'}")
+    async def set_enabled(self, file: str, *, is_enabled: bool) -> bool:
+        """Return False if the forge does not know the workflow. GitHub can fail to register a committed one."""
+        try:
+            await self.api.send("PUT", f"{self._base}/workflows/{quote(file)}/{'enable' if is_enabled else 'disable'}")
+        except ApiError as error:
+            listed = await self.list_workflows() if error.status == 404 else None
+            if listed is None or file in listed:
+                raise
+            return False
+        return True
 
     async def reset_schedules(self) -> None:
         """Make Gitea compute the next time of every schedule from now on, as it does after a push.

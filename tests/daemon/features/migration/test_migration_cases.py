@@ -9,6 +9,9 @@ import trio
 
 from coterie.features.migration import handover
 from coterie.features.migration.catch_up import CatchUp
+from coterie.features.migration.other_rules import list_rule_warnings
+from coterie.forge.branch_rules import OtherRule
+from coterie.forge.client.write_budget import HOUR_WRITES_MAX
 from coterie.forge.repositories.forge_actions import _read_run
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushing_steps import appears_to_push
@@ -347,3 +350,32 @@ async def test_a_deployment_to_pages_stays(world: World) -> None:
     push_workflows(world, pages=f"on: push\npermissions: {{pages: write, id-token: write}}\njobs: {{a: {job}}}")
     obstacles = {item.file: item.obstacles for item in (await world.migrate("plan")).workflows}
     assert obstacles["pages.yml"] == ("it deploys to GitHub Pages",)
+
+
+async def test_a_workflow_that_the_forge_has_not_registered_moves_and_returns(world: World) -> None:
+    world.repo.unregistered.add(f"{WORKFLOWS_DIR}/notify.yml")
+    assert get_modes(await world.migrate("move", "ci.yml")) == {"ci.yml": "moved", "notify.yml": "moved"}
+    assert not world.warnings
+    assert "has not registered notify.yml" in " ".join((await world.migrate("undo")).notes)
+    assert not world.repo.disabled
+
+
+async def test_a_required_deployment_keeps_its_workflow_on_the_forge(world: World) -> None:
+    parameters = {"required_deployment_environments": ["Production"]}
+    world.repo.rules = [{"type": "required_deployments", "parameters": parameters}]
+    plan = await world.migrate("plan")
+    assert "requires a deployment to Production" in get_obstacles(plan, "deploy.yml")
+    assert not get_obstacles(plan, "ci.yml")
+
+
+def test_an_unknown_rule_is_named() -> None:
+    (warning,) = list_rule_warnings([OtherRule("deletion", ()), OtherRule("novel", ())])
+    assert "unknown type `novel`" in warning
+
+
+async def test_a_move_leaves_the_reserve_for_required_checks(world: World, monkeypatch) -> None:
+    monkeypatch.setattr(handover, "REQUIRED_WRITES", HOUR_WRITES_MAX - 3)
+    await world.migrate("move", "deploy.yml")
+    with pytest.raises(TryLater, match="reserved for required checks"):
+        await world.migrate("move", "ci.yml")
+    assert world.repo.disabled == {f"{WORKFLOWS_DIR}/deploy.yml"}
