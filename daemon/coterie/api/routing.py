@@ -1,5 +1,6 @@
 """Declares routes, each with the audiences that may call it. An audience that a route does not name is denied."""
 
+from starlette.convertors import PathConvertor, register_url_convertor
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
@@ -14,6 +15,15 @@ from starlette.routing import compile_path
 
 from coterie.api.guard import Application
 from coterie.api.responses import build_json_response
+
+
+class _MultilinePath(PathConvertor):
+    """A job's name has the values of its matrix, which can have line feeds."""
+
+    regex = "(?s:.*)"
+
+
+register_url_convertor("path", _MultilinePath())
 
 
 class Audience(Enum):

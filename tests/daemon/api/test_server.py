@@ -298,6 +298,11 @@ def test_connections_over_the_limit_are_closed(path: Path, monkeypatch: pytest.M
             assert second.recv(100) == b""
 
 
+def test_the_name_of_a_job_can_have_a_line_feed(fake_daemon: FakeDaemon, path: Path) -> None:
+    fake_daemon.job_logs["a\nb"] = b"text"
+    assert b"".join(Client(path).log(RUN, "a\nb", 1, follow=False)) == b"text"
+
+
 def test_a_stalled_client_does_not_block_shutdown(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
     fake_daemon.job_logs["big"] = bytes(8_000_000)
     with serve_fake_daemon(fake_daemon, tmp_path) as path:

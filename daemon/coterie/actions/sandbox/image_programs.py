@@ -1,9 +1,10 @@
-"""Finds programs in an unpacked image from outside the sandbox."""
+"""Finds programs and files in an unpacked image from outside the sandbox."""
 
 import os
 from typing import Final
 
 _LINKS_MAX: Final = 40
+_TEXT_CHARS_MAX: Final = 4096
 
 
 def find_image_program(root: str, name: str, search_path: str) -> str | None:
@@ -18,6 +19,15 @@ def find_image_program(root: str, name: str, search_path: str) -> str | None:
         ):
             return path
     return None
+
+
+def read_image_text(root: str, path: str) -> str:
+    """Return the start of a file, or "" if the image has no such file that this user can read."""
+    resolved = _resolve(root, path)
+    if resolved is None or not os.path.isfile(resolved) or not os.access(resolved, os.R_OK):
+        return ""
+    with open(resolved, encoding="utf-8", errors="replace") as file:
+        return file.read(_TEXT_CHARS_MAX)
 
 
 def _resolve(root: str, path: str) -> str | None:

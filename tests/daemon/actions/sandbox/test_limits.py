@@ -1,5 +1,7 @@
 """Tests that a step cannot exceed its resource limits, and that the failure names the limit."""
 
+import os
+from coterie.actions.sandbox.processes.limits import measure_tree
 import mmap
 import os
 import shlex
@@ -399,3 +401,10 @@ async def test_cpu_limit_is_enforced(tmp_path: Path, level: str) -> None:
     harness = make_harness(tmp_path, level, ResourceLimits(cpus=1))
     assert (await harness.run_steps("- run: nproc")).status == "success"
     assert harness.log.lines[-1] == "1"
+
+
+def test_hard_links_count_once(tmp_path) -> None:
+    (tmp_path / "file").write_bytes(os.urandom(2**20))
+    for name in "abc":
+        (tmp_path / name).hardlink_to(tmp_path / "file")
+    assert measure_tree(str(tmp_path)) // 2**20 == 1

@@ -3,6 +3,8 @@
 The machine's programs start through its own dynamic loader, so the image's C library does not matter. See ld.so(8).
 """
 
+import re
+from coterie.actions.sandbox.image_programs import read_image_text
 import os
 import shlex
 import shutil
@@ -88,10 +90,17 @@ def build_image_environment(
     """Return the base environment of a job: the image's, with the machine's proxies and the owner's variables."""
     inherited = {name: value for name, value in host_env.items() if name not in _MACHINE_VARIABLES}
     user = HOSTED_USER.decode()
-    env = {"LANG": "C.UTF-8", "TZ": "UTC", **image.env, **inherited, "USER": user, "LOGNAME": user}
+    env = {"LANG": "C.UTF-8", **_name_system(image), **image.env, **inherited, "USER": user, "LOGNAME": user}
     if _has_nvidia_gpu(confinement):
         env["LD_LIBRARY_PATH"] = ":".join(filter(None, (env.get("LD_LIBRARY_PATH"), _DRIVER_DIR)))
     return {**env, "PATH": f"{image.env.get('PATH') or SEARCH_PATH}:{_BIN_DIR}"}
+
+
+def _name_system(image: UnpackedImage) -> dict[str, str]:
+    """Return `ImageOS`, such as ubuntu24. Source: actions/runner-images, configure-environment.sh."""
+    text = read_image_text(image.root, "/etc/os-release")
+    fields = dict(re.findall(r"""^(\w+)=["']?(\w+)""", text, re.MULTILINE))
+    return {"ImageOS": fields["ID"] + fields.get("VERSION_ID", "")} if "ID" in fields else {}
 
 
 @cache

@@ -52,12 +52,12 @@ _HOME_FILES: Final = {
 def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
     """Return the base environment of all jobs: the host's, without its locale, time zone and Coterie's virtualenv."""
     homes = get_user_homes()
-    env = {name: value for name, value in host_env.items() if name not in _LOCALE_VARIABLES}
+    env = {name: value for name, value in host_env.items() if name not in (*_LOCALE_VARIABLES, "TZ")}
     if "PATH" in env:
         path = append_toolchain_bins(remove_coterie_venv(env["PATH"], sys.prefix, sys.base_prefix), homes)
         path = resolve_hidden_symlinks(path, homes)
         env["PATH"] = ":".join((path, *(directory for directory in _SBIN_DIRS if directory not in path.split(":"))))
-    return {**env, **build_toolchain_variables(homes), "LANG": "C.UTF-8", "TZ": "UTC"}
+    return {**env, **build_toolchain_variables(homes), "LANG": "C.UTF-8"}
 
 
 def prepare_job_environment(
@@ -93,6 +93,8 @@ def prepare_job_environment(
             _write_npm_settings(workspace, mirrors.files.get(NPM_FILE, ""), confinement.is_strict)
         ),
     }
+    if level != "bwrap":  # otherwise it would override the job's own /etc/localtime
+        job_env["TZ"] = "UTC"
     if level != "host" or os.geteuid() != 0:
         job_env["PIP_BREAK_SYSTEM_PACKAGES"] = "1"  # safe: pip installs for the job's user only
     for name, text in {**_HOME_FILES, **mirrors.files}.items():

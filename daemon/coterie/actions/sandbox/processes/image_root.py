@@ -50,6 +50,7 @@ def enter_image(overlay: int, layout: ImageLayout, job_paths: list[str], account
     sys.path[:] = [MACHINE_DIR + path for path in sys.path]  # the image may have another Python at these paths
     for target, tree, is_dir in trees:
         _attach(tree, os.path.realpath(target), is_dir)
+    copies = [(path, _keep_certificates(path, content), mode) for path, content, mode in copies]
     for number, (path, content, mode) in enumerate((*copies, *created, *_build_account_files(account))):
         try:
             _replace_file(path, content, mode)
@@ -58,6 +59,12 @@ def enter_image(overlay: int, layout: ImageLayout, job_paths: list[str], account
                 raise
             _replace_file(source := f"{SUPPORT_DIR}/files/{number}", content, mode)
             _attach(clone_tree(source), path, is_dir=False)
+
+
+def _keep_certificates(path: str, content: bytes) -> bytes:
+    """Return the content for one of the machine's files. A bundle also keeps the image's authorities."""
+    own = _read(path) if b"-----BEGIN CERTIFICATE-----" in content else b""
+    return content if own in content else own + b"\n" + content
 
 
 def use_machine_programs(podman: str) -> None:

@@ -211,6 +211,7 @@ def measure_tree(top: str, dir_fd: int | None = None, is_exact: bool = False) ->
     With `is_exact`, raise OSError for such an entry instead.
     """
     total, pending = 0, [top]
+    linked: set[tuple[int, int]] = set()
     while pending:
         path = pending.pop()
         try:
@@ -221,7 +222,7 @@ def measure_tree(top: str, dir_fd: int | None = None, is_exact: bool = False) ->
             continue
         try:
             for entry in list(os.scandir(directory)):
-                total += _measure_entry(entry, is_exact)
+                total += _measure_entry(entry, linked, is_exact)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(f"{path}/{entry.name}")
         except OSError:
@@ -242,9 +243,15 @@ def _measure_deleted_files(processes: list[int], devices: set[int]) -> int:
     return sum(sizes.values())
 
 
-def _measure_entry(entry: "os.DirEntry[str]", is_exact: bool = False) -> int:
+def _measure_entry(entry: "os.DirEntry[str]", linked: set[tuple[int, int]], is_exact: bool) -> int:
+    """`linked` has the files with several names whose content has been counted."""
     try:
-        return max(entry.stat(follow_symlinks=False).st_blocks * _BLOCK_BYTES, _ENTRY_BYTES_MIN)
+        status = entry.stat(follow_symlinks=False)
+        if status.st_nlink > 1 and not entry.is_dir(follow_symlinks=False):
+            if (status.st_dev, status.st_ino) in linked:
+                return _ENTRY_BYTES_MIN
+            linked.add((status.st_dev, status.st_ino))
+        return max(status.st_blocks * _BLOCK_BYTES, _ENTRY_BYTES_MIN)
     except OSError:
         if is_exact:
             raise

@@ -34,6 +34,9 @@ _ALWAYS_MASKED = (
 HOSTED_USER = b"runner"
 _PASSWD_FILE = "/etc/passwd"
 _GROUP_FILE = "/etc/group"
+_ZONE_FILE = "/etc/localtime"
+_ZONE_NAME_FILE = "/etc/timezone"
+_UTC_FILE = "/usr/share/zoneinfo/Etc/UTC"
 _STAGING_DIR = "/dev/.masks"
 """Where the replacements for files are mounted during the set-up. The kernel clones only mounts that are attached."""
 
@@ -117,6 +120,9 @@ class Masks:
             self._files[os.path.realpath(_GROUP_FILE)] = lambda content: add_hosted_groups(
                 content, os.fsencode(account)
             )
+        if _read_file(_ZONE_FILE) not in (None, utc := _read_file(_UTC_FILE)):
+            self._files[_ZONE_FILE] = lambda _: utc or b""  # an empty file also means UTC
+            self._files[_ZONE_NAME_FILE] = lambda _: b"Etc/UTC\n"
         self._scratch = create_empty_tree(scratch_dir)
         self._directories = {
             path: create_empty_tree(f"{scratch_dir}/{number}")

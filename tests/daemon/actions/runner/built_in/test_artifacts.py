@@ -366,3 +366,10 @@ async def test_rejects_path_traversal_in_an_artifact_name_from_a_peer(harness: R
     assert result.status == "failure"
     assert "The artifact name is not valid: '../outside'. It contains '/'" in harness.log.text
     assert not {"a.txt", "outside.zip"} & set(harness.log.lines)
+
+
+@pytest.mark.parametrize("year", [1970, 2200])
+async def test_a_date_outside_the_range_of_zip_is_accepted(harness: RunnerHarness, year: int) -> None:
+    steps = f"- run: touch -d {year}-01-01 file\n- {{uses: actions/upload-artifact@v4, with: {{path: file}}}}"
+    await run_successfully(harness, steps)
+    assert list_archive_names(harness) == {"file"}

@@ -233,6 +233,16 @@ async def test_npm_installs_global_packages_without_setup_node(tmp_path: Path) -
     assert "from npm" in harness.log.lines
 
 
+@pytest.mark.system
+async def test_a_step_can_link_the_time_zone(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE))
+    if "/etc" not in (await harness.jobs.find_isolation()).confinement.overlay_dirs:
+        pytest.skip("jobs have no overlay on /etc")
+    steps = "- run: date +%z; sudo ln -sf /usr/share/zoneinfo/Asia/Seoul /etc/localtime\n- run: date +%z"
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert {"+0000", "+0900"} <= set(harness.log.lines)
+
+
 async def test_locale_and_time_zone_default_to_those_of_github(tmp_path: Path) -> None:
     env = filter_environment({"LANG": "de_DE.UTF-8", "LC_ALL": "de_DE.UTF-8", "TZ": "Asia/Tokyo"})
     harness = RunnerHarness(tmp_path, RunnerSettings(env=env, grace=SHORT_GRACE))

@@ -17,6 +17,8 @@ from coterie.actions.runner.job_helpers import log_line, remove_on_failure
 from coterie.formats.artifact_file import FORBIDDEN_PATH_CHARS, SINGLE_FILE_COMMENT, unpack_artifact
 from coterie_protocols.errors import UserError
 
+_ZIP_TIME_S_MIN = 315_532_800  # the start of 1980
+_ZIP_TIME_S_MAX = 4_354_819_198  # the end of 2107
 _FILE_MODE: Final = 0o100644
 """Permissions are not preserved, as on GitHub. Workflows that need them upload a tar file."""
 _CHUNK_BYTES: Final = 1024 * 1024
@@ -80,7 +82,7 @@ def _get_member_name(root: str, file: str) -> str:
 def _add_file(archive: zipfile.ZipFile, file: str, name: str) -> None:
     with Path(file).open("rb") as source:
         status = os.fstat(source.fileno())
-        modified_at = max(time.gmtime(status.st_mtime)[:6], (1980, 1, 1, 0, 0, 0))  # the earliest zip timestamp
+        modified_at = time.gmtime(min(max(status.st_mtime, _ZIP_TIME_S_MIN), _ZIP_TIME_S_MAX))[:6]
         info = zipfile.ZipInfo(name, modified_at)
         info.external_attr = _FILE_MODE << 16
         info.compress_type = archive.compression
