@@ -35,12 +35,12 @@ with LocalCluster() as cluster:
     for _ in range(2):
         cluster.start_worker(WorkerConfig(cores=1))
     client = cluster.client()
-    print(flush=True)
+    print("ready", flush=True)
     job = Job()
     for arguments in json.loads(input()):
         job.program(arguments, stdout=None, stderr=None)
     assert client.wait_for_jobs([client.submit(job)])
-    print(flush=True)
+    print("ready", flush=True)
 """
 ONLY_LOOPBACK: Final = ("unshare", "-rnu", "sh", "-ec", 'ip link set lo up; hostname localhost; exec "$@"', "sh")
 
@@ -69,9 +69,10 @@ class Bench:
         command = [*ONLY_LOOPBACK, os.environ["HYPERQUEUE_PYTHON"], "-c", HYPERQUEUE]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
         with subprocess.Popen(command, cwd=self.tree, env=self.env, text=True, **pipes) as process:
-            process.stdout.readline()
+            signals = (line for line in process.stdout if line == "ready\n")
+            next(signals)
             print(json.dumps(commands), file=process.stdin, flush=True)
-            cost = measure_cost(process.stdout.readline)
+            cost = measure_cost(lambda: next(signals))
         assert process.returncode == 0
         return cost
 

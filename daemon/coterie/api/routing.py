@@ -1,6 +1,5 @@
 """Declares routes, each with the audiences that may call it. An audience that a route does not name is denied."""
 
-from starlette.convertors import PathConvertor, register_url_convertor
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
@@ -10,6 +9,7 @@ from re import Pattern
 from typing import Any, Final, TypeVar, get_args
 
 from fastapi import APIRouter
+from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.responses import Response
 from starlette.routing import compile_path
 

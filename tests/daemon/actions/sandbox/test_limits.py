@@ -1,7 +1,5 @@
 """Tests that a step cannot exceed its resource limits, and that the failure names the limit."""
 
-import os
-from coterie.actions.sandbox.processes.limits import measure_tree
 import mmap
 import os
 import shlex
@@ -18,6 +16,7 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_e
 from coterie.actions.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from coterie.actions.sandbox.processes import limits as enforcement
+from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.actions.sandbox.processes.process_calls import open_memfd
 from coterie.actions.sandbox.processes.shared_memory import (
     HostMemoryTracker,

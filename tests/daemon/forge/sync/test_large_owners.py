@@ -36,7 +36,7 @@ async def test_a_broken_repository_stops_no_other(harness, github, monkeypatch) 
     commit = github.state.push("acme/a", {"a": "1"}).commit
     await harness.poll()
     assert [plan.git.sha for plan in harness.list_plans()] == [commit]
-    assert [item.name[-1] for item in harness.service.list_repositories() if item.problems] == ["c"]
+    assert [item.repository[-1] for item in harness.service.list_repositories() if item.problems] == ["c"]
 
 
 async def test_pull_requests_beyond_the_limit_cost_no_request_each(harness, github, monkeypatch) -> None:

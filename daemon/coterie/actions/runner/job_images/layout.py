@@ -3,9 +3,8 @@
 The machine's programs start through its own dynamic loader, so the image's C library does not matter. See ld.so(8).
 """
 
-import re
-from coterie.actions.sandbox.image_programs import read_image_text
 import os
+import re
 import shlex
 import shutil
 import ssl
@@ -25,6 +24,7 @@ from coterie.actions.runner.containers.job_engine import find_job_engine
 from coterie.actions.runner.job_images.store import UnpackedImage
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
+from coterie.actions.sandbox.image_programs import read_image_text
 from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation, list_runtime_paths
 from coterie.actions.sandbox.isolation.strict import CERTIFICATE_VARIABLES
 from coterie.actions.sandbox.processes.image_root import (

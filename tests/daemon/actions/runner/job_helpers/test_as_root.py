@@ -233,11 +233,11 @@ async def test_npm_installs_global_packages_without_setup_node(tmp_path: Path) -
     assert "from npm" in harness.log.lines
 
 
-@pytest.mark.system
+@pytest.mark.slow
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root's jobs have an overlay on /etc without preparation")
 async def test_a_step_can_link_the_time_zone(tmp_path: Path) -> None:
-    harness = RunnerHarness(tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE))
-    if "/etc" not in (await harness.jobs.find_isolation()).confinement.overlay_dirs:
-        pytest.skip("jobs have no overlay on /etc")
+    settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=IsolationSettings("bwrap"))
+    harness = RunnerHarness(tmp_path, settings)
     steps = "- run: date +%z; sudo ln -sf /usr/share/zoneinfo/Asia/Seoul /etc/localtime\n- run: date +%z"
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
     assert {"+0000", "+0900"} <= set(harness.log.lines)

@@ -1,6 +1,5 @@
 """Runs jobs in an image that has BusyBox, but neither Python nor bash."""
 
-from support.runner_harness import RunnerHarness
 import json
 import os
 from dataclasses import replace
@@ -217,7 +216,7 @@ class TestEngine:
 async def test_an_image_keeps_its_zone_its_authorities_and_its_name(tmp_path: Path) -> None:
     layer = build_layer(
         file("etc/os-release", 'ID=ubuntu\nVERSION_ID="24.04"\n'),
-        file("etc/localtime", Path("/usr/share/zoneinfo/Asia/Seoul").read_bytes()),
+        file("etc/localtime", await trio.Path("/usr/share/zoneinfo/Asia/Seoul").read_bytes()),
         file("etc/ssl/certs/ca-certificates.crt", "own authority"),
     )
     harness = await make_harness(tmp_path, [build_system(), layer])
