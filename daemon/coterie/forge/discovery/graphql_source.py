@@ -158,8 +158,8 @@ def _parse_repository(node: Mapping[str, Any]) -> ListedRepository:
         commit=branch["target"]["oid"],
         is_private=node["isPrivate"],
         is_fork=node["isFork"],
-        is_mirror=node["isMirror"],
-        owner_id=str(node["owner"]["databaseId"]),
+        is_mirror=bool(node.get("isMirror")),
+        owner_id=str(node.get("owner", {}).get("databaseId") or ""),
         tree=tree.get("oid", ""),
         files=_parse_files(tree) if "entries" in tree or not tree else None,
     )
