@@ -74,9 +74,9 @@ def install(host: FeatureHost) -> None:
     async def find_exec_run(run: str = "", name: str = "") -> ExecRunView:
         """Return the latest attempt of a run of `coterie exec`, or of the latest one with a name."""
         found = _get_run(node, run) if run else _find_named(node, name)
-        return (
-            ExecRunView("", "", "", is_own=False) if found is None else _describe(node, node.runs.get_original(found))
-        )
+        if found is None:
+            return ExecRunView("", "", "", is_own=False)
+        return _describe(node, node.runs.get_original(found))
 
 
 def _get_run(node: Node, run_id: str) -> Run:

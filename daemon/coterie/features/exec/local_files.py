@@ -50,9 +50,8 @@ class LocalFiles:
         tracked = list_names("ls-files") - {""}
         if not tracked:
             return tracked
-        return (
-            tracked - list_names("ls-files", "--modified") - list_names("diff", "--cached", "--name-only", "--relative")
-        )
+        staged = list_names("diff", "--cached", "--name-only", "--relative")
+        return tracked - staged - list_names("ls-files", "--modified")
 
     def close(self) -> None:
         if self._delivered:

@@ -70,9 +70,8 @@ class LocalTree:
     def pack_source(self, tar: Path, added: Collection[str], removed: Collection[str]) -> None:
         names = {name for name in list_source_files(self.root) if not is_within(name, self._omitted)}
         # A link among the parents of a separate file would stand where its directory must be.
-        parents = {
-            str(parent) for name in {*map(os.path.dirname, (*added, *removed))} for parent in Path(name, "_").parents
-        }
+        directories = set(map(os.path.dirname, (*added, *removed)))
+        parents = directories.union(str(parent) for name in directories for parent in Path(name).parents)
         for skipped in pack_source(self.root, tar, selected=names.difference(removed, parents).union(added)).skipped:
             print_message(f"excluded from the source tree: {skipped}")
 
