@@ -322,7 +322,11 @@ async def _overtake_a_build(world: World) -> None:
     """The machine that builds v1 fails, so that v2 is ready first."""
     world.forge.push()
     await world.wait_until(lambda: bool(world.checker.starts))
-    world.swarm.machines[world.checker.starts[0].attempt.machine].kill(silently=True)
+    attempt = world.checker.starts[0].attempt
+    runs = world.swarm.machines["founder"].replica.runs
+    # A claim that nobody has seen holds no lease, so both builds would start at the same moment.
+    await world.wait_until(lambda: any(runs.get_status(run) == "running" for run in runs.all))
+    world.swarm.machines[attempt.machine].kill(silently=True)
     world.forge.on_change = world.deliver_to_all
     world.forge.push()
     await trio.sleep(30)

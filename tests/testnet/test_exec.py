@@ -133,6 +133,18 @@ def test_a_failure_says_what_it_has_replaced_and_notifies_nobody(user) -> None:
     assert (user.tree / "out" / "model").read_text() == "good\n"
 
 
+def test_a_machine_without_a_batch_gets_only_its_share_of_the_copies(cluster, user) -> None:
+    for name in "abcd":
+        user.write(f"in/{name}", name)
+    own = user.daemon.client.status()["name"]
+    run = user.run("--on", own, "--each-file", "in/*", "--batch-size", "1", "--detach", "cat")[0].decode().strip()
+    assert user.run("--resume", run)[0] == b"abcd"
+    artifacts = user.daemon.client.artifacts(run)["artifacts"]
+    blobs = [artifact["blob"] for artifact in artifacts if artifact["name"].startswith("inputs-")]
+    copies = [sum(any(daemon.data_dir.glob(f"blobs/**/{blob}*")) for daemon in cluster.daemons) for blob in blobs]
+    assert copies == [2] * 4
+
+
 def test_a_schedule_has_its_items(user) -> None:
     user.write("in/a", "x")
     user.run("--cron", "0 3 1 1 *", "--name", "listed", "--each-file", "in/*", "--output", "out", "cp", "{}", "out/")
