@@ -6,7 +6,7 @@ import os
 import tarfile
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
-from zipfile import ZIP_DEFLATED, ZipFile
+from zipfile import ZipFile
 
 from coterie.actions.source.data_directories import DataDirectories
 from coterie.actions.source.git.git_command import find_source_root
@@ -85,7 +85,8 @@ class LocalTree:
 
 
 def open_zip(path: Path) -> ZipFile:
-    return ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False)
+    """Compressing would delay the submission by more than it shortens the transfers, which overlap with the work."""
+    return ZipFile(path, "w", strict_timestamps=False)
 
 
 def append_to_source(tar: Path, directory: str, files: Iterator[tuple[str, bytes]]) -> None:
