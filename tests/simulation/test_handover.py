@@ -9,6 +9,7 @@ import trio
 from coterie.cluster.workflow_modes import write_modes
 from coterie.features.migration.catch_up import CatchUp
 from coterie.features.migration.handover import Handover
+from coterie.features.migration.recovery import return_stranded
 from coterie.features.migration.state import fetch_state
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.subscription import Subscription
@@ -159,3 +160,24 @@ def test_the_first_run_of_an_open_pull_request_does_not_deploy_after_its_next_pu
     world.initial_modes = OFF
     world.run(scene)
     assert [world.forge.names[item.trigger.commit] for item in world.checker.starts if item.scope] == ["v2"]
+
+
+def test_a_move_that_stops_halfway_is_returned_only_by_its_own_machine():
+    async def recover(world, machine):
+        service = world.daemons[machine].service
+        [repository] = service.sync.replica.coterie.repositories
+        await return_stranded(service.sync, await service.subscribe(repository.id), None)
+
+    async def scene(world):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(apply_step, world, Handover.move)
+            await world.wait_until(lambda: not world.forge.is_actions_enabled)
+            nursery.cancel_scope.cancel()
+        await trio.sleep(10)
+        await recover(world, "a")
+        assert not world.forge.is_actions_enabled
+        await recover(world, "founder")
+        assert world.forge.is_actions_enabled
+        world.forge.push()
+
+    simulate(scene)

@@ -5,6 +5,7 @@ Source: GitHub's REST reference for branches, branch protection and rules, and G
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from typing import Any, Final, Literal
 from urllib.parse import quote
@@ -34,6 +35,8 @@ class RequiredCheck:
     ruleset: int = 0
     is_pattern: bool = False
     source: Source = "any"
+    ruleset_owner: str = ""
+    """The organization or enterprise, unless the rule is the repository's own."""
 
     @property
     def branch(self) -> str:
@@ -55,6 +58,10 @@ class OtherRule:
     environments: tuple[str, ...]
 
 
+CLASSIC_RULE: Final = OtherRule("branch_protection", ())
+"""A branch protection rule. The REST API does not show whether it requires deployments."""
+
+
 def is_required(context: str, rules: Sequence[RequiredCheck] | None) -> bool:
     """Return whether a rule may require a name. If the rules are unknown, any name may be required."""
     return rules is None or any(check.matches(context) for check in rules)
@@ -71,7 +78,8 @@ async def fetch_branch_rules(
     try:
         if not api.host.dialect.has_rulesets:
             return [check for checks in await api.list_all(f"{base}/branches", _read_gitea_branch) for check in checks]
-        branches = await api.list_all(f"{base}/branches", _read_github_branch, params={"protected": "true"})
+        read = partial(_read_github_branch, on_other)
+        branches = await api.list_all(f"{base}/branches", read, params={"protected": "true"})
         if len(branches) > branches_max:
             return None
         by_rule: dict[object, RequiredCheck] = {}
@@ -114,8 +122,11 @@ async def _fetch_ruleset_checks(
             environments = (rule.get("parameters") or {}).get("required_deployment_environments") or ()
             on_other(OtherRule(str(rule["type"]), tuple(map(str, environments))))
             return
+        is_own = rule.get("ruleset_source_type", "Repository") == "Repository"
+        owner = "" if is_own else str(rule.get("ruleset_source") or "the organization")
         for check in rule["parameters"]["required_status_checks"]:
-            yield RequiredCheck(str(check["context"]), (branch,), check.get("integration_id") or 0, rule["ruleset_id"])
+            app_id = check.get("integration_id") or 0
+            yield RequiredCheck(str(check["context"]), (branch,), app_id, rule["ruleset_id"], ruleset_owner=owner)
 
     try:
         rules = await api.list_all(f"{base}/rules/branches/{quote(branch)}", lambda rule: list(read(rule)))
@@ -126,7 +137,11 @@ async def _fetch_ruleset_checks(
     return [check for checks in rules for check in checks]
 
 
-def _read_github_branch(branch: Mapping[str, Any]) -> tuple[str, list[RequiredCheck]]:
+def _read_github_branch(
+    on_other: Callable[[OtherRule], None], branch: Mapping[str, Any]
+) -> tuple[str, list[RequiredCheck]]:
+    if (branch.get("protection") or {}).get("enabled"):
+        on_other(CLASSIC_RULE)
     name, required = str(branch["name"]), (branch.get("protection") or {}).get("required_status_checks") or {}
     apps = dict.fromkeys(required.get("contexts") or (), 0)
     apps |= {check["context"]: max(check.get("app_id") or 0, 0) for check in required.get("checks") or ()}

@@ -99,8 +99,17 @@ def _resolve_repository(call: RouteCall, owner: str, name: str) -> Any:
         role, user = repo.collaborators.get(login, "none"), {"databaseId": call.forge.state.accounts.get(login)}
         return {"edges": [] if role == "none" else [{"permission": role.upper(), "node": user}]}
 
+    rule = {
+        "requiresDeployments": bool(repo.required_deployments),
+        "requiredDeploymentEnvironments": repo.required_deployments,
+    }
     visibility = "PRIVATE" if repo.private else "PUBLIC"
-    return {**_make_repo_node(repo), "collaborators": collaborators, "visibility": visibility}
+    return {
+        **_make_repo_node(repo),
+        "collaborators": collaborators,
+        "visibility": visibility,
+        "branchProtectionRules": {"nodes": [] if repo.protection is None else [rule]},
+    }
 
 
 def _make_repo_node(repo: Repo) -> Any:
@@ -118,7 +127,12 @@ def _make_repo_node(repo: Repo) -> Any:
         "isEmpty": not repo.files,
         "isFork": repo.fork,
         "isMirror": repo.mirror,
-        "owner": {"__typename": "Organization", "databaseId": rest.OWNER_ID},
+        "owner": {"__typename": "Organization", "databaseId": rest.OWNER_ID, "login": repo.owner},
+        "id": f"R_{repo.id}",
+        "sshUrl": f"git@github.test:{repo.full_name}.git",
+        **dict.fromkeys(("description", "parent", "viewerPermission")),
+        **dict.fromkeys(("hasIssuesEnabled", "hasWikiEnabled"), True),
+        **dict.fromkeys(("mergeCommitAllowed", "rebaseMergeAllowed", "squashMergeAllowed"), True),
         "pushedAt": format_rfc3339(repo.pushed_at),
         "defaultBranchRef": {"__typename": "Ref", "name": repo.branch, "target": commit} if repo.files else None,
         "pullRequests": lambda first, **_: _make_connection("PullRequest", repo.pulls, first),

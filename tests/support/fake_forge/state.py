@@ -60,6 +60,8 @@ class Repo:
     """The required checks of the default branch's protection rule, if it has one."""
     rules: list[dict[str, Any]] = field(default_factory=list)
     """The rules of a ruleset for the default branch."""
+    required_deployments: list[str] = field(default_factory=list)
+    """Those of the protection rule. Source: GitHub's GraphQL schema, BranchProtectionRule."""
     ruled_branches: list[str] = field(default_factory=list)
     """Other branches to which that ruleset applies."""
     has_actions: bool = True

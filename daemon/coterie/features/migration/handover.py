@@ -25,7 +25,7 @@ from coterie.cluster.workflow_modes import (
 )
 from coterie.features.migration.bindings import bind_check
 from coterie.features.migration.catch_up import CatchUp
-from coterie.features.migration.state import WRITE_DEFAULT_KEY, MigrationState, build_binding_key
+from coterie.features.migration.state import MACHINE_KEY, WRITE_DEFAULT_KEY, MigrationState, build_binding_key
 from coterie.features.migration.unfinished_runs import cancel_waiting_runs
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.client.responses import ApiError, is_denied, is_temporary
@@ -95,7 +95,7 @@ class Handover:
         previous = {file: f"{state.get_mode(file)} {state.forge_states.get(file)}" for file in self.files}
         previous |= {build_binding_key(check): str(check.app_id) for check in self._list_provided()}
         recorded = state.read_undo_notes()
-        await update_notes(self._node, state.undo_topic, previous | recorded)
+        await update_notes(self._node, state.undo_topic, previous | recorded | {MACHINE_KEY: self._node.me})
         for index, check in enumerate(self.list_bound()):
             async with self._forget_if_denied(() if index else previous.keys() - recorded):
                 await bind_check(actions.api, actions.full_name, check, 0)
@@ -198,7 +198,7 @@ class Handover:
     async def _record_history(self) -> tuple[list[str], Refs]:
         """Record the run numbers, and every event up to now under the current modes. Return notes and the refs."""
         await trio.sleep(self.sync.lag_s)  # until then, a replica of the forge may not show the last event or run
-        return await self._continue_numbering(), await self._poll("the workflows run nowhere at the moment")
+        return await self._continue_numbering(), await self._poll("the move has not finished")
 
     async def _poll(self, consequence: str) -> Refs:
         result = await self.sync.sync(self.state.workflows.subscription, is_leader=False)
@@ -273,6 +273,7 @@ class Handover:
             self._require_pollers_online("undo", modes)
         await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
         await self.sync.sync(state.workflows.subscription, is_leader=False)
+        await update_notes(self._node, state.undo_topic, {MACHINE_KEY: self._node.me})
         await write_modes(self._node, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         if set(self.files) & set(state.list_touched()):  # the end of shadow runs starts nothing on the forge

@@ -12,4 +12,5 @@ def install(host: FeatureHost) -> None:
     repositories.audit_added = auditor.audit_added
     host.extensions.tasks.append(auditor.run)
     service = MigrationService(repositories.commands, host.shared_values, auditor, host.jobs)
+    host.extensions.tasks.append(service.keep_recovering)
     add_migration_routes(host.extensions.routes, service)

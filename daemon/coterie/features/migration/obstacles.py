@@ -17,7 +17,9 @@ from coterie_protocols.workflow.planning.run_options import is_other_platform
 from coterie_protocols.workflow.secrets.secret_usage import mentions_token
 from coterie_protocols.workflow.syntax.action_reference import iter_action_names
 
-RELAYED_SCOPES: Final = frozenset({"checks", "contents", "deployments", "issues", "pull-requests", "statuses"})
+RELAYED_SCOPES: Final = frozenset(
+    {"actions", "checks", "contents", "deployments", "issues", "pull-requests", "statuses"}
+)
 """The permissions with which a job's token can write anything."""
 _BELONGS: Final = "that job belongs on the forge; to move the other jobs, put it in a separate file"
 _CODE_SCANNING: Final = "it uploads to GitHub's code scanning"

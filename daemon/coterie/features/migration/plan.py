@@ -14,6 +14,7 @@ from coterie.forge.credentials.tokens import build_token_url
 from coterie_protocols.dialects import Dialect
 from coterie_protocols.errors import NotFound, UserError, suggest_names
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.workflow.authority.privileged_jobs import downloads_artifacts
 from coterie_protocols.workflow.secrets.secret_usage import ALL
 
 
@@ -22,6 +23,10 @@ def complete_obstacles(state: MigrationState, importer: Importer) -> None:
     for check in (check for check in state.rules or () if not state.find_providers(check)):
         for item in (state.assessments[file] for file in state.find_owners(check)):
             item.obstacles.update([_explain_unreported(check, state.dialect)] if item.is_readable else ())
+    for check in (check for check in state.rules or () if check.ruleset_owner and check.source == "actions"):
+        reason = f"the ruleset {check.ruleset} of {check.ruleset_owner} accepts {check.name!r} only from GitHub Actions"
+        for file in state.find_providers(check):
+            state.assessments[file].obstacles[reason] = "let any source provide the check in that ruleset"
     for file, item in state.assessments.items():
         if item.is_readable and (name := state.find_required_own_name(file)):
             item.obstacles[f"a rule requires its check {name!r}, which a move renames"] = "remove it from the rule"
@@ -120,6 +125,11 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
             f"settings; or use this token: {url}"
         )
     for item in chosen:
+        if any(downloads_artifacts(called.files[called.plan.file]) for called, _ in item.planned_jobs):
+            yield (
+                f"{item.file} downloads artifacts, and will not find those of the forge's earlier runs; to continue "
+                "from them, see docs/guides/earlier-runs.md"
+            )
         if item.pushes_without_permission and not (item.has_own_secrets or handover.grants_write):
             yield (
                 f"{item.file} pushes, but its token would be read-only; give it `permissions: {{contents: write}}`, "

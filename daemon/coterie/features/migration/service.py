@@ -2,7 +2,9 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import Final
 
+import structlog
 import trio
 
 from coterie.actions.runner.jobs.job_runner import JobRunner
@@ -14,6 +16,7 @@ from coterie.features.migration.catch_up import CatchUp
 from coterie.features.migration.comparison import compare_runs
 from coterie.features.migration.handover import Handover
 from coterie.features.migration.imports import Importer
+from coterie.features.migration.other_rules import resolve_classic_rules
 from coterie.features.migration.plan import (
     choose_workflows,
     complete_obstacles,
@@ -21,6 +24,7 @@ from coterie.features.migration.plan import (
     list_staying,
 )
 from coterie.features.migration.predictions import predict_failures
+from coterie.features.migration.recovery import list_stranded, return_stranded
 from coterie.features.migration.state import SEEN_PREFIX, MigrationState, fetch_state, require_api
 from coterie.features.migration.unfinished_runs import describe_runs_here, describe_runs_on_forge, find_waiting_runs
 from coterie.features.migration.views import (
@@ -37,8 +41,13 @@ from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.listing import list_expiries, list_handover_problems
 from coterie.forge.sync.owner_secrets import list_overridden_secrets
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
+from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.secrets.secret_usage import ALL, RUNNER_DEBUG_NAMES
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, list_token_names
+
+RECOVERY_INTERVAL_S: Final = 30.0
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
@@ -83,6 +92,8 @@ class MigrationService:
             if step != "undo":
                 await importer.run()  # first, because variables can determine names and labels
             state, notes = await fetch_state(sync.starter, subscription, added.clients.app), importer.notes
+            if step != "undo":
+                state = await resolve_classic_rules(state)
             complete_obstacles(state, importer)
             chosen = choose_workflows(state, step, list(map(get_file_name, files)))
             staying = () if files else list_staying(state)
@@ -130,15 +141,51 @@ class MigrationService:
                 notes=(*sharing_notes, *notes),
             )
 
+    async def keep_recovering(self) -> None:
+        while True:
+            await trio.sleep(RECOVERY_INTERVAL_S)
+            await self.recover_all()
+
+    async def recover_all(self) -> None:
+        async with self._lock:
+            for repository in self.sharing.node.coterie.repositories:
+                await self._recover(repository)
+
+    async def _recover(self, repository: Repository) -> None:
+        poller = self.commands.poller
+        files = list_stranded(self.sharing.node, repository)
+        entry = poller.added.find_entry(repository) if files else None
+        if entry is None:
+            return
+        try:
+            subscription = await poller.added.subscribe(repository, entry)
+            await return_stranded(poller.sync, subscription, poller.added.clients.app)
+        except UserError as error:  # `doctor` fails until a later attempt succeeds
+            log.warning("cannot return workflows to the forge", repository=repository.name, reason=error.message)
+        else:
+            log.warning("returned workflows to the forge", repository=repository.name, workflows=files)
+            await self.auditor.audit(repository)
+
+    def _describe_failure(self, state: MigrationState, stranded: Sequence[str]) -> str:
+        """Say where the workflows run. `stranded` are those that ran nowhere when the step failed."""
+        if files := ", ".join(list_stranded(self.sharing.node, state.repository)):
+            return f"{files} may run nowhere until this machine can return them to the forge, which it keeps trying"
+        if stranded:
+            return f"{', '.join(stranded)} run on the forge again; check any pushes that were made during the move"
+        if files := ", ".join(state.list_interrupted()):
+            return f"the move of {files} is incomplete until you finish with --move or --undo"
+        return ""
+
     async def _apply_and_audit(self, handover: Handover, step: MigrationStep) -> list[str]:
         try:
             notes = await self._apply(handover, step)
         except UserError as error:
             repository = handover.state.repository
+            stranded = list_stranded(self.sharing.node, repository)
+            if step == "move":
+                await self._recover(repository)
             await self.auditor.audit(repository)
-            if files := ", ".join(handover.state.list_interrupted()):
-                advice = f"{files} may run nowhere until you finish with --move or --undo"
-                error.hint = "; ".join(filter(None, (error.hint, advice)))
+            error.hint = "; ".join(filter(None, (error.hint, self._describe_failure(handover.state, stranded))))
             if handover.state.dialect.has_fine_grained_tokens and needs_new_token(format_with_hint(error)):
                 error.hint += f"; {format_token_advice(repository.server_url, repository.full_name)}"
             raise

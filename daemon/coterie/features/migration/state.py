@@ -28,6 +28,8 @@ WRITE_DEFAULT_KEY: Final = "option/default-permissions"
 """The key of a note that exists if a move has given jobs without `permissions` write access."""
 SEEN_PREFIX: Final = "seen/"
 """Followed by a file name, the key of a note that exists if a move has considered that workflow."""
+MACHINE_KEY: Final = "last/machine"
+"""The key of the note that names the machine of the last move or undo."""
 OWN_PREFIX: Final = "coterie: "
 """Starts the names of the checks of a workflow that has not moved."""
 

@@ -12,8 +12,14 @@ from coterie_protocols.workflow.secrets.secret_validation import list_token_name
 from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 
 PARSED_MAX: Final = 64
-_OTHER_RUNS: Final = ("workflow_run", "run-id")
-"""A workflow gets the artifacts of another run only through this event or this input."""
+_EARLIER_RUNS: Final = (
+    "run-id",
+    "gh run download",
+    "actions/artifacts",
+    "action-download-artifact",
+    "downloadArtifact",
+)
+"""The usual ways to ask for the artifacts of another run. A tainted run is hidden from any other way too."""
 
 
 class _Job(NamedTuple):
@@ -79,4 +85,9 @@ def find_artifact_reader(files: Mapping[str, str]) -> str:
 
     Even one without privileges could pass them on, in a cache or as artifacts of its own.
     """
-    return next((name for name, text in files.items() if any(word in text for word in _OTHER_RUNS)), "")
+    return next((name for name, text in files.items() if "workflow_run" in text or downloads_artifacts(text)), "")
+
+
+def downloads_artifacts(text: str) -> bool:
+    """Return whether a workflow appears to download the artifacts of another run."""
+    return any(word in text for word in _EARLIER_RUNS)

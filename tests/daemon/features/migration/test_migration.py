@@ -68,6 +68,7 @@ jobs:
 }
 CHECK = "Unit tests (3.12)"
 DISABLE = "PUT /repos/{owner}/{repo}/actions/workflows/{workflow_id}/disable"
+ENABLE = DISABLE.replace("disable", "enable")
 
 
 @dataclass
@@ -297,12 +298,14 @@ async def test_the_runs_of_all_moved_workflows_and_events_share_a_name(world: Wo
 async def test_an_interrupted_move_is_reported_and_can_be_finished(world: World) -> None:
     disable = world.github.routes[DISABLE]
     world.github.routes[DISABLE] = lambda call: make_error_reply(500, "no") if world.repo.disabled else disable(call)
+    enable = world.github.routes[ENABLE]
+    world.github.routes[ENABLE] = lambda _: make_error_reply(403, "no")
     with pytest.raises(UserError, match="500") as raised:
         await world.migrate("move")
     assert "may run nowhere" in raised.value.hint
     assert "a handover was interrupted" in world.warnings
     assert f"requires the check {CHECK!r}, but ci.yml is disabled" in world.warnings
-    world.github.routes[DISABLE] = disable
+    world.github.routes |= {DISABLE: disable, ENABLE: enable}
     assert (await world.migrate("move")).chosen == ("ci.yml", "deploy.yml", "notify.yml")
     await world.migrate("undo")
     assert (world.repo.disabled, world.warnings) == (set(), "")

@@ -1,12 +1,15 @@
 """Tests migrations of repositories that are not in the usual state, against the fake GitHub."""
 
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
+from itertools import count
 from unittest.mock import Mock
 
 import pytest
 import trio
 
+from coterie.cluster.workflow_modes import read_modes, runs_here
 from coterie.features.migration import handover
 from coterie.features.migration.catch_up import CatchUp
 from coterie.features.migration.other_rules import list_rule_warnings
@@ -379,3 +382,47 @@ async def test_a_move_leaves_the_reserve_for_required_checks(world: World, monke
     with pytest.raises(TryLater, match="reserved for required checks"):
         await world.migrate("move", "ci.yml")
     assert world.repo.disabled == {f"{WORKFLOWS_DIR}/deploy.yml"}
+
+
+async def test_the_plan_reads_classic_rules_and_those_of_the_organization(world: World) -> None:
+    world.repo.required_deployments = ["production"]
+    checks = [{"context": CHECK, "integration_id": ACTIONS_APP_ID}]
+    parameters = {"required_status_checks": checks, "strict_required_status_checks_policy": False}
+    source = {"ruleset_source_type": "Organization", "ruleset_source": "acme"}
+    world.repo.rules = [{"type": "required_status_checks", "parameters": parameters, **source}]
+    plan = await world.migrate("plan")
+    assert "requires a deployment to production" in get_obstacles(plan, "deploy.yml")
+    assert "the ruleset 7 of acme" in get_obstacles(plan, "ci.yml")
+
+
+@pytest.mark.parametrize("is_lasting", [False, pytest.param(True, marks=pytest.mark.nightly)])
+async def test_no_failed_request_of_a_move_leaves_a_workflow_nowhere(world: World, monkeypatch, is_lasting) -> None:
+    """The request takes effect, but its answer is an error that is not retried. If that lasts, later ones have none."""
+    monkeypatch.setattr("support.fake_forge.forge.WRITE_LIMITS", ())
+    monkeypatch.setattr("coterie.forge.client.write_budget.WriteBudget.record", lambda *_, **__: None)
+    await world.migrate("plan")
+    [repository] = world.harness.replica.coterie.repositories
+    handle = world.github.handle_request
+
+    def fail(request):
+        number = next(requests)
+        reply = None if is_lasting and number > failing else handle(request)
+        return reply if reply and number != failing else make_error_reply(400, "failed")
+
+    for failing in count():
+        requests = count()
+        world.github.handle_request = fail
+        with suppress(UserError):
+            await world.migrate("move", "ci.yml")
+        world.github.handle_request = handle
+        if is_lasting:
+            await world.service.recover_all()
+        modes = read_modes(world.harness.peer.node, repository.id)
+        for path in (".github/workflows/ci.yml", ".github/workflows/notify.yml"):
+            assert runs_here(modes, path) == (path in world.repo.disabled), failing
+        await world.migrate("undo")
+        assert not world.repo.disabled, failing
+        assert world.repo.protection[0]["app_id"] == ACTIONS_APP_ID, failing
+        if next(requests) <= failing:
+            break
+    assert failing > 20

@@ -73,20 +73,21 @@ async def test_the_plan_warns_about_what_a_dry_run_finds(world: World, tmp_path:
     push_workflows(
         world,
         nightly=build_workflow("run: sh deploy.sh"),
-        stale=build_workflow("run: echo", "on: push\npermissions: {actions: write, issues: write}"),
+        stale=build_workflow("run: echo", "on: push\npermissions: {discussions: write, actions: write, issues: write}"),
         fine=build_workflow("run: echo"),
     )
     for workflows in (await plan(world), await plan(world, "move", is_dry_run=True)):
         assert [text.partition(":")[0] for text in workflows["nightly.yml"].warnings] == [
             "kubectl is not installed on this machine"
         ]
-        assert [text.partition(" has")[0] for text in workflows["stale.yml"].warnings] == ["`actions: write`"]
+        assert [text.partition(" has")[0] for text in workflows["stale.yml"].warnings] == ["`discussions: write`"]
         assert (workflows["fine.yml"].warnings, workflows["nightly.yml"].obstacles) == ((), ())
     _print_plan(asdict(await world.migrate("plan")))
     assert re.search(r"nightly.yml .*can move, with warnings\n(?s:.*)nightly.yml: kubectl", capsys.readouterr().out)
 
     world.service.runner.job_images.publish(ImageIndex({"nowhere": "id"}))
-    assert (await plan(world))["nightly.yml"].warnings == ()
+    [warning] = (await plan(world))["nightly.yml"].warnings
+    assert warning.startswith("the programs in the image of nowhere were not checked")
 
 
 @pytest.mark.parametrize("text", ["name: CI\non: push\njobs: [", "#" * (TEXT_CHARS_MAX + 1)], ids=["invalid", "long"])
