@@ -31,9 +31,10 @@ jobs:
           set -x
           for program in autoconf automake bc bison brotli cmake curl file flex g++ gcc gh git git-lfs gpg jq less \
               lz4 m4 make ninja patch patchelf perl pigz pip pipx pkg-config psql python python3 rsync shellcheck \
-              sqlite3 tar tree wget xz yamllint zip zstd; do
+              sqlite3 tar tree wget xz yamllint zip zstd cargo clang composer javac mvn npm ruby; do
             $program --version >/dev/null
           done
+          ant -version
           ssh -V && dig -v && ip -V && unzip -v && 7z i >/dev/null && openssl version && lsb_release --id
           test "$(LC_ALL=en_US.UTF-8 locale charmap)" = UTF-8
       - run: |

@@ -7,12 +7,14 @@ import pytest
 from coterie.actions.runner.jobs.volumes import Volume, check_volumes
 from coterie.app.init_and_join import init_coterie
 from coterie_protocols.errors import UserError
+from support.job_images import build_system, write_docker_archive
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 
 WAIT_S_MAX = 120.0
 SANDBOXES = [pytest.param(level, marks=pytest.mark.needs_sandbox) for level in ("bwrap", "landlock")]
+IMAGE = pytest.param("image", marks=[pytest.mark.needs_sandbox, pytest.mark.needs_tool("busybox")])
 
 
 def submit(daemon, directory, labels: list[str], script: str) -> str:
@@ -21,7 +23,7 @@ def submit(daemon, directory, labels: list[str], script: str) -> str:
     return daemon.submit(directory / "job.yml")
 
 
-@pytest.mark.parametrize("level", ["host", *SANDBOXES])
+@pytest.mark.parametrize("level", ["host", *SANDBOXES, IMAGE])
 def test_only_listed_jobs_with_the_label_use_a_volume(tmp_path, level: str) -> None:
     shown = tmp_path / "shown"
     users = {"big-models": {"write": "one"}, "fixed": {"read": "one"}, "foreign": {"write": ["*/*", "two"]}}
@@ -30,7 +32,12 @@ def test_only_listed_jobs_with_the_label_use_a_volume(tmp_path, level: str) -> N
         (shown / name / "file").write_text("content")
     volumes = {name: {"path": str(shown / name), **lists} for name, lists in users.items()}
     init_coterie(tmp_path / "one", "volumes")
-    settings = {"isolation": level, "volumes": volumes, "isolation_shows": [str(shown)], "job_disk": "1GiB"}
+    settings = {
+        "isolation": level.replace("image", "bwrap"),
+        "volumes": volumes,
+        "isolation_shows": [str(shown)],
+        "job_disk": "1GiB",
+    }
     daemon = DaemonProcess(tmp_path / "one", settings=settings)
 
     def run(labels: list[str], script: str) -> None:
@@ -39,6 +46,11 @@ def test_only_listed_jobs_with_the_label_use_a_volume(tmp_path, level: str) -> N
 
     with kill_on_exit(daemon):
         daemon.start().wait_until_ready()
+        if level == "image":
+            write_docker_archive(tmp_path / "image.tar", [build_system()])
+            result = daemon.run_command("image", "set", "self-hosted", tmp_path / "image.tar")
+            assert result.code == 0, result.stderr
+            run(["volume-fixed"], "tool")
         run(["volume-big-models"], 'truncate -s 20G "$COTERIE_VOLUME_BIG_MODELS/model"')
         run(["volume-big-models"], f'test $(stat -c %s "$COTERIE_VOLUME_BIG_MODELS/model") = {20 * 1024**3}')
         assert (shown / "big-models" / "model").stat().st_blocks == 0

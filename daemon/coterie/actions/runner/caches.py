@@ -4,7 +4,7 @@ Source: docs.github.com, "Dependency caching reference", "Cache key matching"; a
 """
 
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from coterie.actions.runner.built_in.action import ActionFailed
@@ -29,6 +29,11 @@ def compute_cache_version(paths: Sequence[str], compression: str) -> str:
     return hashlib.sha256("|".join((*paths, _COMPRESSION_METHODS[compression], _SALT)).encode()).hexdigest()
 
 
+def list_cache_versions(paths: Sequence[str]) -> dict[str, str]:
+    """Return the compression of each version that has these paths. Earlier releases also saved with gzip."""
+    return {compute_cache_version(paths, compression): compression for compression in _COMPRESSION_METHODS}
+
+
 def check_keys(keys: Sequence[str]) -> None:
     """Raise ActionFailed if GitHub would reject `keys`."""
     if len(keys) > KEYS_MAX:
@@ -41,13 +46,17 @@ def check_keys(keys: Sequence[str]) -> None:
 
 
 def find_matching_caches(
-    caches: Iterable[Cache], keys: Sequence[str], version: str, scopes: Sequence[str]
+    caches: Iterable[Cache],
+    keys: Sequence[str],
+    version: str,
+    scopes: Sequence[str],
+    other_versions: Container[str] = (),
 ) -> Iterator[Cache]:
     """Yield the matching caches, best first. `caches` must be ordered newest first.
 
     Scopes are searched in order. Within a scope, each key is tried as an exact match and then as a prefix.
     """
-    same_version = [cache for cache in caches if cache.version == version]
+    same_version = [cache for cache in caches if cache.version == version or cache.version in other_versions]
     for scope in dict.fromkeys(scopes):
         in_scope = [cache for cache in same_version if cache.scope == scope]
         for key in keys:

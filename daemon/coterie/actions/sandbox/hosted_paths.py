@@ -3,6 +3,7 @@
 from typing import Final
 
 HOSTED_HOME: Final = "/home/runner"
+HOSTED_SUPPORT: Final = f"{HOSTED_HOME}/work/_coterie"
 HOSTED_TOOL_CACHE: Final = "/opt/hostedtoolcache"
 SHADOWED_TOOL_CACHE: Final = "/home/.hostedtoolcache"
 """Where a job with fixed paths sees the machine's own HOSTED_TOOL_CACHE, which the job's tool cache covers."""

@@ -21,6 +21,11 @@ def find_image_program(root: str, name: str, search_path: str) -> str | None:
     return None
 
 
+def has_image_path(root: str, path: str) -> bool:
+    resolved = _resolve(root, path)
+    return resolved is not None and os.path.exists(resolved)
+
+
 def read_image_text(root: str, path: str) -> str:
     """Return the start of a file, or "" if the image has no such file that this user can read."""
     resolved = _resolve(root, path)

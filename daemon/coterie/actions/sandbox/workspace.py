@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE
+from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_SUPPORT, HOSTED_TOOL_CACHE
 from coterie.actions.sandbox.untrusted_files import is_small_tree, remove_tree
 from coterie.system.disk import translate_disk_errors
 
@@ -92,7 +92,7 @@ class Workspace:
     @cached_property
     def support(self) -> Path:
         """The directory for the commands and settings that Coterie adds to the job's environment."""
-        return self.home / "work" / "_coterie" if self.name else self.root
+        return self.home / Path(HOSTED_SUPPORT).relative_to(HOSTED_HOME) if self.name else self.root
 
     @cached_property
     def system_temp(self) -> Path:

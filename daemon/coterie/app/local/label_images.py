@@ -58,14 +58,23 @@ async def use_label_images(submission: Submission, jobs: JobRunner, report: Call
     return pin_images(submission, {label: id_ for label, id_ in images.items() if id_ in ready})
 
 
-def _ask_daemon(socket: Path, copies: JobImageStore, report: Callable[[str], None]) -> _Variants:
+def list_service_image_labels() -> list[str]:
+    """Return the labels that have images in another user's daemon, if this user can ask it."""
+    socket = next(filter(may_exist, list_client_sockets(None)), None)
+    if socket is None or not os.access(socket, os.W_OK) or socket.stat().st_uid == os.geteuid():
+        return []
+    return list(_ask_daemon(socket, None, lambda _: None))
+
+
+def _ask_daemon(socket: Path, copies: JobImageStore | None, report: Callable[[str], None]) -> _Variants:
     """Return the daemon's images. If it has none, remove the `copies` of earlier ones."""
     from coterie.client.calls.connection import Connection, DaemonNotRunning, RequestRejected
 
     images: list[Any] = []
     try:
         document: ImagesDocument = Connection(socket).get("/v1/images", timeout_s=QUERY_S_MAX)
-        if not (images := document.get("images", [])):
+        images = document.get("images", [])
+        if copies and not images:
             copies.remove_others(())
     except UserError as error:
         has_no_images = isinstance(error, DaemonNotRunning | RequestRejected) and os.access(socket, os.W_OK)

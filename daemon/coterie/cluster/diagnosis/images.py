@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import IMAGE_LABEL_PREFIX, OFFLINE_LABEL, RunId
+from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_LABEL_PREFIX, OFFLINE_LABEL, RunId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.images import (
     IMAGES_TOPIC,
@@ -40,6 +40,8 @@ def explain_unused_image(replica: ReplicaQueries | Node, id_: RunId, labels: Ite
 def describe_task_images(replica: ReplicaQueries, run: RunId, spec: TaskSpec, claim_ms: int) -> list[str]:
     """Return a line for each image that a claimed task requires, or one that says why it lacks that of its label."""
     if not (ids := list_required_images(spec.labels)):
+        if CONTAINERS_LABEL in spec.labels:  # it may run in a container instead, and otherwise its log has the reason
+            return []
         return [f"no image: {reason}"] if (reason := explain_unused_image(replica, run, spec.labels, claim_ms)) else []
     images = (sorted(_get_variants(replica, id_).items()) for id_ in ids)
     return [f"image: {', '.join(f'{item.digest} ({name})' for name, item in image)}" for image in images if image]

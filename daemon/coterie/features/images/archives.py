@@ -8,8 +8,6 @@ import hashlib
 import json
 import lzma
 import os
-import shutil
-import subprocess
 import tarfile
 import zlib
 from collections.abc import Generator, Iterator
@@ -17,8 +15,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import IO, Any, Final
+
+import zstandard
 
 from coterie_protocols.errors import UserError
 
@@ -30,7 +29,7 @@ ARCHITECTURES: Final = {"x64": "amd64", "arm64": "arm64", "arm": "arm", "x86": "
 _CHUNK_BYTES: Final = 2**20
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
-_FORMAT_ERRORS: Final = (tarfile.TarError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError)
+_FORMAT_ERRORS: Final = (tarfile.TarError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstandard.ZstdError, EOFError)
 _CONTENT_ERRORS: Final = (LookupError, TypeError, ValueError, AttributeError, RecursionError)
 _HINT: Final = "create the archive with `docker save` or `podman save`, not with `export`"
 
@@ -68,7 +67,7 @@ class ImageArchive:
         hasher = hashlib.sha256()
         # Without a name and a time, the same layer always has the same CID, and machines fetch it only once.
         with (
-            _decompress(self._open(name), dest.parent) as content,
+            _decompress(self._open(name)) as content,
             dest.open("wb") as file,
             gzip.GzipFile("", "wb", 1, file, mtime=0) as output,
         ):
@@ -112,22 +111,12 @@ class ImageArchive:
         return data
 
 
-@contextmanager
-def _decompress(layer: IO[bytes], scratch_dir: Path) -> Generator[IO[bytes] | gzip.GzipFile]:
+def _decompress(layer: IO[bytes]) -> IO[bytes] | gzip.GzipFile:
     magic = layer.read(len(_ZSTD_MAGIC))
     layer.seek(0)
-    if magic != _ZSTD_MAGIC:
-        yield gzip.GzipFile(fileobj=layer) if magic.startswith(_GZIP_MAGIC) else layer
-        return
-    if shutil.which("zstd") is None:
-        raise UserError("the image has layers that are compressed with zstd", "install `zstd` on this machine")
-    with TemporaryFile(dir=scratch_dir) as file:
-        shutil.copyfileobj(layer, file)
-        file.seek(0)
-        # If it fails, its output does not match the layer's digest.
-        with subprocess.Popen(("zstd", "-dcqq"), stdin=file, stdout=subprocess.PIPE) as process:
-            assert process.stdout is not None
-            yield process.stdout
+    if magic == _ZSTD_MAGIC:
+        return zstandard.ZstdDecompressor().stream_reader(layer, read_across_frames=True)
+    return gzip.GzipFile(fileobj=layer) if magic.startswith(_GZIP_MAGIC) else layer
 
 
 def _locate(descriptor: Any) -> str:

@@ -10,7 +10,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client, single_option
 from coterie.cli.render.output import print_json, print_message, print_table
 from coterie.features.images.archives import ARCHITECTURES, open_archive
-from coterie.features.images.sources import find_default_recipe, obtain_archive
+from coterie.features.images.sources import add_base_argument, find_default_recipe, obtain_archive
 from coterie.system.disk import translate_disk_errors
 from coterie.system.locations import get_large_temporary_dir
 from coterie.system.machine import get_architecture
@@ -51,10 +51,12 @@ def set_image(
     """Give LABEL an image. It needs the admin and submit roles.
 
     SOURCE is a registry reference, an OCI or Docker archive, or a Dockerfile. Without it, build Coterie's own recipe:
-    Ubuntu with the common commands of GitHub's runners. The other machines get the image from this one.
+    the label's Ubuntu with the common commands of GitHub's runners. The other machines get the image from this one.
     """
     client = get_client(socket)
     client.post("/v1/images/check", {"label": label})  # fail before a long build
+    if source is None:
+        arguments = tuple(add_base_argument(label, arguments))
     scratch_dir = get_large_temporary_dir()
     with translate_disk_errors(scratch_dir), TemporaryDirectory(prefix="coterie-", dir=scratch_dir) as name:
         path = obtain_archive(source or str(find_default_recipe()), architecture, arguments, Path(name))

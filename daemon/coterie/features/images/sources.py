@@ -1,5 +1,6 @@
 """Turns the source of an image into an archive, with the user's Podman or Docker if it is not one yet."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from typing import Final
 import coterie
 from coterie.features.images.archives import ARCHITECTURES
 from coterie_protocols.errors import UserError
+from coterie_protocols.runner_labels import resolve_provider_label
 
 _RECIPE: Final = "image/Dockerfile"
 _ENGINES: Final = ("podman", "docker")
@@ -25,6 +27,15 @@ def find_default_recipe() -> Path:
         if (directory / _RECIPE).is_file():
             return directory / _RECIPE
     raise UserError(f"this installation has no share/coterie/{_RECIPE}", "reinstall Coterie, or pass a SOURCE")
+
+
+def add_base_argument(label: str, arguments: Sequence[str]) -> list[str]:
+    """Return the arguments with which the recipe builds a label's release. Its default is that of `ubuntu-latest`."""
+    label = resolve_provider_label(label.lower()).replace("ubuntu-slim", "ubuntu-24.04")
+    release = re.match(r"ubuntu-(\d\d\.\d\d)", label)
+    if release is None or any(argument.partition("=")[0] == "BASE" for argument in arguments):
+        return list(arguments)
+    return [f"BASE=docker.io/library/ubuntu:{release[1]}", *arguments]
 
 
 def obtain_archive(source: str, architecture: str | None, arguments: Sequence[str], directory: Path) -> Path:

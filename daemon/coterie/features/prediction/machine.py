@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Collection
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -20,7 +21,7 @@ from coterie.actions.runner.containers.podman_limits import parse_podman_version
 from coterie.actions.runner.containers.rules import ContainerRules
 from coterie.actions.runner.job_helpers.as_root import list_installed_packages
 from coterie.actions.runner.job_helpers.services.installed import find_missing_package
-from coterie.actions.runner.job_images.store import JobImageStore
+from coterie.actions.runner.job_images.store import JobImageStore, UnpackedImage
 from coterie.actions.runner.jobs.environment import build_base_environment
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
@@ -29,6 +30,7 @@ from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationFail
 from coterie.actions.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
+from coterie.app.local.label_images import list_service_image_labels
 
 SUDO_S_MAX: Final = 10.0
 USE_BWRAP: Final = "use the isolation level `bwrap` (see `coterie doctor`)"
@@ -77,9 +79,17 @@ class Machine:
 
     @cached_property
     def image_labels(self) -> Collection[str]:
-        """The labels whose jobs run in an image, according to this user's daemon."""
+        """The labels whose jobs run in an image."""
         directory = self.settings.job_image_dir
-        return JobImageStore(directory).read_index().labels if directory else ()
+        own = JobImageStore(directory).read_index().labels if directory else {}
+        return own or list_service_image_labels()
+
+    def use_image(self, label: str) -> AbstractContextManager[UnpackedImage | None]:
+        if self.settings.job_image_dir is None:
+            return nullcontext()
+        store = JobImageStore(self.settings.job_image_dir)
+        index = store.read_index()
+        return store.use(index.ready.get(index.labels.get(label, "")))
 
     def has_program(self, name: str) -> bool:
         return shutil.which(name, path=self.search_path) is not None

@@ -29,7 +29,7 @@ from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN
 from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
-from coterie_protocols.workflow.planning.job_images import select_image_labels
+from coterie_protocols.workflow.planning.job_images import list_uncontained_labels, select_image_labels
 from coterie_protocols.workflow.planning.run_options import is_other_platform
 from coterie_protocols.workflow.secrets.secret_usage import mentions_token
 from coterie_protocols.workflow.syntax.action_reference import RepositoryAction, read_reference
@@ -134,9 +134,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             name = action.repository.lower()
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
-    has_image = bool(select_image_labels(job.planned.labels, capabilities.machine.image_labels))
-    found = _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
-    yield from (item for item in found if not (has_image and item.kind == "tool"))  # an image's programs are unknown
+    yield from _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
     permissions, logins = _get_permissions(job), list(filter(_needs_identity, reachable))
     may_have_identity = permissions.get("id-token") == "write"
     if (steps and names_identity(permissions)) or (logins and may_have_identity):
@@ -244,7 +242,8 @@ def _inspect_on_machine(
         if options and machine.is_sandboxed and not machine.job_engine_remedy:
             yield from find_container_limits(("run", *options.split()), {}, machine)
     in_container = job.container is not None and values.render(job.container.image) != ""
-    inspector = StepInspector(machine, root, in_container=in_container)
+    labels = select_image_labels(list_uncontained_labels([job]), machine.image_labels)
+    inspector = StepInspector(machine, root, in_container=in_container, image_label=next(iter(labels), ""))
     for step in steps:
         yield from inspector.inspect(step)
         yield from inspect_action_images(step)

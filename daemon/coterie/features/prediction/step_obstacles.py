@@ -9,8 +9,10 @@ from typing import Final
 
 from coterie.actions.runner.built_in.docker_build import DEFAULT_CONTEXT
 from coterie.actions.runner.containers.engine import SlowEngine
-from coterie.actions.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
+from coterie.actions.runner.job_helpers.as_root import COMMANDS, find_missing_packages, strip_apt_options
+from coterie.actions.runner.jobs.environment import build_image_path
 from coterie.actions.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
+from coterie.actions.sandbox.image_programs import find_image_program
 from coterie.actions.sandbox.isolation.remedies import format_ids_remedy
 from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
@@ -45,6 +47,8 @@ _ENVIRONMENT_MANAGERS: Final = frozenset(
 _FILE_INSTALLERS: Final = ("chmod", "cp", "curl", "dpkg", "install", "ln", "mv", "tar", "unzip", "wget")
 _INSTALLING_ACTION: Final = re.compile(r"install|setup|pkgs|packages|tool")
 _ALWAYS_PRESENT: Final = ("bash", "sh", "time")
+_FROM_MACHINE: Final = ("docker", "docker-compose", "podman")
+"""A job in an image gets these too."""
 _WINDOWS_SHELLS: Final = ("cmd", "powershell")
 _DOCKER_ACTIONS: Final = {
     "docker/build-push-action": ("buildx", "build"),
@@ -83,7 +87,7 @@ _SHARED_PROJECT: Final = Obstacle(
     is_conditional=True,
 )
 _SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
-_MACHINE_PROGRAMS: Final = ("hostnamectl", "losetup", "modprobe", "snap", "swapoff", "swapon", "timedatectl", "udevadm")
+_MACHINE_PROGRAMS: Final = ("hostnamectl", "losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
 _KERNEL_SETTING: Final = re.compile(r"(?:fs|kernel|vm)\.[\w.]+=")
 _START_COMMANDS: Final = ("start", "restart", "--now")
 _REFUSING_ROOT: Final = ("initdb", "pg_ctl", "pg_upgrade", "postgres", "elasticsearch", "opensearch", "makepkg")
@@ -96,7 +100,8 @@ _SERVER_FIXTURE: Final = re.compile(r"pytest-(?:postgresql|pgsql|elasticsearch)|
 class StepInspector:
     """Inspects the steps of one job, in order. The programs of a job container are not known."""
 
-    def __init__(self, machine: Machine, root: Path, *, in_container: bool) -> None:
+    def __init__(self, machine: Machine, root: Path, *, in_container: bool, image_label: str = "") -> None:
+        self._image_label = image_label
         self._machine, self._files, self._in_container = machine, RepositoryFiles(root), in_container
         self._installed: set[str] = set()
         self._tested_dirs: set[str] = set()
@@ -139,9 +144,12 @@ class StepInspector:
         is_known = name in PACKAGES or name in DOWNLOAD_PAGES or name == "docker-compose"
         if name in _ALWAYS_PRESENT or not (is_known or (is_shell and re.fullmatch(r"[\w.+-]+", name))):
             return
-        if self._installed & {name, PACKAGES.get(name), *_SETUP_ACTIONS.get(name, ())} or self._machine.has_program(
-            name
-        ):
+        if self._installed & {name, PACKAGES.get(name), *_SETUP_ACTIONS.get(name, ())}:
+            return
+        if self._image_label and name not in _FROM_MACHINE:
+            yield from self._inspect_image_program(name)
+            return
+        if self._machine.has_program(name):
             return
         if name in DOWNLOAD_PAGES:
             fix = f"install it from {DOWNLOAD_PAGES[name]}"
@@ -152,6 +160,16 @@ class StepInspector:
         else:
             fix = "install it, or set it up in an earlier step"
         yield Obstacle("tool", f"{name} is not installed on this machine", fix, self._may_have_any_program)
+
+    def _inspect_image_program(self, name: str) -> Iterator[Obstacle]:
+        with self._machine.use_image(self._image_label) as image:
+            if image is None:
+                problem = f"the programs in the image of {self._image_label} were not checked"
+                yield Obstacle("tool", problem, "this user has no unpacked copy; see: coterie image list", True)
+            elif name not in COMMANDS and not find_image_program(image.root, name, build_image_path(image.env)):
+                problem = f"{name} is not in the image of {self._image_label}"
+                fix = "add it to the image, or install it in an earlier step"
+                yield Obstacle("tool", problem, fix, self._may_have_any_program)
 
     def _inspect_engine_client(self, call: ProgramCall) -> Iterator[Obstacle]:
         machine, needs_engine = self._machine, _needs_engine(call)

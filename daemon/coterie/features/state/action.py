@@ -13,6 +13,8 @@ from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINE
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.jobs.contexts import JobAttempt, build_needs_context
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
+from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
+from coterie.actions.sandbox.image_programs import has_image_path
 from coterie.features.state import request
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import Keeper, NamedKeeper
@@ -110,6 +112,10 @@ def _read_path(call: ActionCall) -> Path:
     tops = (workspace.source, workspace.home, workspace.temp)
     if not any(map(path.is_relative_to, tops)) or any(top.is_relative_to(path) for top in tops):
         raise ActionFailed("`path` must be a subdirectory of the workspace, of ~ or of runner.temp, such as `data`")
+    if workspace.image_root and path.is_relative_to(workspace.home):
+        top = path.relative_to(workspace.home).parts[0]
+        if top != "work" and has_image_path(workspace.image_root, f"{HOSTED_HOME}/{top}"):
+            raise ActionFailed(f"~/{top} belongs to the job's image, so it cannot be saved; choose another `path`")
     return path
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from coterie_protocols.names import IMAGE_LABEL_PREFIX, IMAGE_PLANNING_LABEL
 from coterie_protocols.runner_labels import resolve_provider_label
-from coterie_protocols.workflow.model import Plan, RunOptions, Submission
+from coterie_protocols.workflow.model import Plan, PlannedJob, RunOptions, Submission
 
 if TYPE_CHECKING:  # local runs import this module, and do not need the clock
     from coterie_protocols.clock.ops import TaskSpec
@@ -15,9 +15,14 @@ if TYPE_CHECKING:  # local runs import this module, and do not need the clock
 def pin_images(submission: Submission, images: Mapping[str, str]) -> Submission:
     """Record in the plan those of the labels' images that its jobs can use."""
     if images and not has_unknown_labels(submission.plan):
-        used = {label for job in submission.plan.jobs for label in select_image_labels(job.labels, images)}
+        used = select_image_labels(list_uncontained_labels(submission.plan.jobs), images)
         images = {label: id_ for label, id_ in images.items() if label in used}
     return replace(submission, options=replace(submission.options, images=images)) if images else submission
+
+
+def list_uncontained_labels(jobs: Iterable[PlannedJob]) -> list[str]:
+    """Return the labels of the jobs that can run in an image. One with `container` runs in that instead."""
+    return [label for job in jobs if job.container is None for label in job.labels]
 
 
 def has_unknown_labels(plan: Plan) -> bool:
@@ -40,7 +45,7 @@ def require_images(task: "TaskSpec", ids: Iterable[str]) -> "TaskSpec":
     return replace(task, labels=(*task.labels, *labels)) if labels else task
 
 
-def reserve_for_options(task: "TaskSpec", options: RunOptions) -> "TaskSpec":
+def reserve_for_options(task: "TaskSpec", options: RunOptions, *, has_container: bool = False) -> "TaskSpec":
     """Add the labels that keep a job from machines without its image, and a task from older releases.
 
     An older release would replace a placeholder by tasks that do not require their images, and would run a job without
@@ -48,6 +53,7 @@ def reserve_for_options(task: "TaskSpec", options: RunOptions) -> "TaskSpec":
     """
     from coterie_protocols.scheduling.authority.approval import get_gate
 
-    task = task if task.deferred else require_images(task, list_job_images(task.labels, options))
+    if not task.deferred and not has_container:
+        task = require_images(task, list_job_images(task.labels, options))
     is_reserved = (options.has_pattern_secrets or (task.deferred and task.is_expandable)) and get_gate(task) is None
     return replace(task, labels=(*task.labels, IMAGE_PLANNING_LABEL)) if is_reserved else task

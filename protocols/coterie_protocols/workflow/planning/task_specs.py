@@ -35,6 +35,7 @@ from coterie_protocols.workflow.planning.cleanup_jobs import may_run_after_cance
 from coterie_protocols.workflow.planning.job_images import (
     has_unknown_labels,
     list_job_images,
+    list_uncontained_labels,
     require_images,
     reserve_for_options,
 )
@@ -86,7 +87,8 @@ def build_task_specs(
                 )
             jobs = tuple(job for job in plan.jobs if will_run(job, options))
             task = _build_whole_run_task(replace(plan, jobs=jobs))
-            images = options.images.values() if has_unknown_labels(plan) else list_job_images(task.labels, options)
+            labels = list_uncontained_labels(jobs)
+            images = options.images.values() if has_unknown_labels(plan) else list_job_images(labels, options)
             task = require_images(reserve_for_options(task, replace(options, images={})), images)
             if options.has_state:
                 task = reserve_for_state(task)
@@ -97,7 +99,7 @@ def build_task_specs(
 
 
 def build_job_tasks(
-    jobs: Iterable[PlannedJob], gates: "Mapping[str, Gate]", options: RunOptions
+    jobs: Sequence[PlannedJob], gates: "Mapping[str, Gate]", options: RunOptions
 ) -> tuple[TaskSpec, ...]:
     """Return the tasks of a workflow's jobs.
 
@@ -117,7 +119,7 @@ def build_job_tasks(
         for job in combinations:
             gate_id = job.id if job.deferred else format_placeholder_id(job.id)
             tasks += _build_gate_or_tasks(job, gates, options, gate_id)
-    return _complete_tasks(tasks, options)
+    return _complete_tasks(tasks, jobs, options)
 
 
 def build_matrix_tasks(
@@ -132,14 +134,16 @@ def build_matrix_tasks(
         is_affected = is_incomplete or _depends_on_options(job, options)
         job_tasks = _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
         tasks += map(_require_current_release, job_tasks) if is_affected and not options.has_rules_v3 else job_tasks
-    return _complete_tasks(tasks, options)
+    return _complete_tasks(tasks, combinations, options)
 
 
-def _complete_tasks(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:
+def _complete_tasks(tasks: Sequence[TaskSpec], jobs: Iterable[PlannedJob], options: RunOptions) -> tuple[TaskSpec, ...]:
     if options.has_state:
         tasks = list(map(reserve_placeholder, tasks))
-    is_reserved = options.images or options.has_pattern_secrets
-    return _limit_names([reserve_for_options(task, options) for task in tasks] if is_reserved else tasks, options)
+    if options.images or options.has_pattern_secrets:
+        uncontained = {job.job for job in jobs if job.container is None}
+        tasks = [reserve_for_options(task, options, has_container=task.job not in uncontained) for task in tasks]
+    return _limit_names(tasks, options)
 
 
 def _limit_names(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from coterie.features.images import command, sources
 from coterie.features.images.archives import open_archive
-from coterie.features.images.sources import find_default_recipe, obtain_archive
+from coterie.features.images.sources import add_base_argument, find_default_recipe, obtain_archive
 from coterie_protocols.errors import UserError
 from support.job_images import ENV, build_config, build_layer, file, write_docker_archive, write_oci_archive
 
@@ -69,9 +69,7 @@ def test_zstd_layers_are_converted(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     with pytest.raises(UserError, match="does not match its digest"):
         read(bad)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(UserError, match="zstd") as caught:
-        read(good)
-    assert caught.value.hint == "install `zstd` on this machine"
+    assert gzip.decompress(read(good)[2]) == LAYER
 
 
 def test_only_references_and_dockerfiles_need_an_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,3 +102,9 @@ def test_without_a_source_the_command_builds_the_recipe(tmp_path: Path, monkeypa
     result = CliRunner().invoke(command.set_image, ["ubuntu-latest", "--build-arg", "BASE=debian"])
     assert result.exception is engine.side_effect
     assert {"build", "--build-arg=BASE=debian", f"--file={recipe}"} <= set(engine.call_args.args)
+
+
+def test_the_recipe_builds_the_release_of_the_label() -> None:
+    assert add_base_argument("Ubuntu-22.04-arm", []) == ["BASE=docker.io/library/ubuntu:22.04"]
+    assert add_base_argument("ubuntu-22.04", ["BASE=debian"]) == ["BASE=debian"]
+    assert add_base_argument("ubuntu-latest", []) == []

@@ -25,6 +25,7 @@ from coterie.actions.runner.containers.spec import ContainerSpec
 from coterie.actions.runner.containers.workspace_mover import WorkspaceMover
 from coterie.actions.runner.images.builds import build_image
 from coterie.actions.runner.jobs.contexts import NODE_HOOK_VARIABLE
+from coterie.actions.runner.jobs.environment import ARCHIVERS_DIR
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
@@ -62,6 +63,8 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
     node = await find_node(step, action.node, env) if container is None else await container.find_node()
     preload = ("--require", env[NODE_HOOK_VARIABLE]) if NODE_HOOK_VARIABLE in env else ()
     workspace = step.job.config.workspace
+    if container is None:
+        env["PATH"] += f":{workspace.to_job(workspace.support / ARCHIVERS_DIR)}"
     command = JobCommand((node, *preload, str(workspace.to_job(script))), env, workspace.job_source)
     await run_process(step, files, command, step.write)  # the action reports its own errors
 

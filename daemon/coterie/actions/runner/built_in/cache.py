@@ -17,9 +17,7 @@ from coterie.actions.runner.built_in.action import (
     get_lenient_boolean_input,
     get_multiline_input,
     get_required_input,
-    search_job_path,
 )
-from coterie.actions.runner.built_in.container_runtime import find_archiver
 from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name, get_response_int, run_helper
 from coterie.actions.runner.built_in.spare_copies import confirm_use, request_cache, take_cache
 from coterie.actions.runner.caches import (
@@ -28,6 +26,7 @@ from coterie.actions.runner.caches import (
     find_matching_caches,
     get_cache_scopes,
     is_cache_available,
+    list_cache_versions,
 )
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.files.hash_files import hash_files
@@ -37,6 +36,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 
+_COMPRESSION: Final = "zstd"
 _KEY_STATE, _MATCHED_STATE, _BLOB_STATE = "CACHE_KEY", "CACHE_RESULT", "CACHE_BLOB"
 
 
@@ -58,9 +58,8 @@ async def _restore_and_report(call: ActionCall) -> str | None:
     call.state[_KEY_STATE] = key
     keys = (key, *get_multiline_input(call, "restore-keys"))
     check_keys(keys)
-    compression = await _choose_compression(call)
-    version = compute_cache_version(paths, compression)
-    cache = await _restore_best_match(call, keys, version, compression)
+    version = compute_cache_version(paths, _COMPRESSION)
+    cache = await _restore_best_match(call, keys, version)
     call.trace.record_lookup(keys, version, cache)
     if cache is None:
         if get_lenient_boolean_input(call, "fail-on-cache-miss"):
@@ -72,9 +71,12 @@ async def _restore_and_report(call: ActionCall) -> str | None:
     return cache.key
 
 
-async def _restore_best_match(call: ActionCall, keys: Sequence[str], version: str, compression: str) -> Cache | None:
+async def _restore_best_match(call: ActionCall, keys: Sequence[str], version: str) -> Cache | None:
     """Restore the best matching cache that is still available on some member."""
-    for cache in find_matching_caches(call.store.list_caches(), keys, version, get_cache_scopes(call.submission)):
+    compressions = list_cache_versions(get_multiline_input(call, "path"))
+    scopes = get_cache_scopes(call.submission)
+    for cache in find_matching_caches(call.store.list_caches(), keys, version, scopes, compressions):
+        compression = compressions[cache.version]
         if get_lenient_boolean_input(call, "lookup-only"):
             call.write(f"Cache found and can be restored from key: {cache.key}")
             return cache
@@ -145,15 +147,18 @@ async def _save(call: ActionCall, key: str) -> bool:
 
 
 async def _pack(call: ActionCall, key: str) -> bool:
-    compression, paths = await _choose_compression(call), get_multiline_input(call, "path")
-    version, scope = compute_cache_version(paths, compression), get_cache_scopes(call.submission)[0]
-    if await is_cache_available(call.store, Cache(key, version, scope, Cid(""), 0)):
-        call.write(f"Failed to save: Unable to reserve cache with key {key}, another job may be creating this cache.")
-        return False
+    paths = get_multiline_input(call, "path")
+    scope = get_cache_scopes(call.submission)[0]
+    for taken in list_cache_versions(paths):
+        if await is_cache_available(call.store, Cache(key, taken, scope, Cid(""), 0)):
+            problem = f"Unable to reserve cache with key {key}, another job may be creating this cache."
+            call.write(f"Failed to save: {problem}")
+            return False
+    version = compute_cache_version(paths, _COMPRESSION)
     call.trace.unfinished_saves.add((key, version))
     archive_name = generate_file_name("cache")
     out = call.exchange.get_path(archive_name)
-    response = await run_helper(call, "files.cache.pack", patterns="\n".join(paths), out=out, compression=compression)
+    response = await run_helper(call, "files.cache.pack", patterns="\n".join(paths), out=out, compression=_COMPRESSION)
     if not get_response_int(response, "paths"):
         call.trace.unfinished_saves.discard((key, version))  # an identical job would save nothing either
         raise ActionFailed(
@@ -164,14 +169,9 @@ async def _pack(call: ActionCall, key: str) -> bool:
         blob = await trio.to_thread.run_sync(call.store.put_file, file)
         call.store.add_cache(cache := Cache(key, version, scope, blob, file.stat().st_size))
     await call.store.publish_cache(cache)
-    request_cache(call, cache, compression, call.state.get(_BLOB_STATE, ""))
+    request_cache(call, cache, _COMPRESSION, call.state.get(_BLOB_STATE, ""))
     call.write(f"Cache saved with key: {key}")
     return True
-
-
-async def _choose_compression(call: ActionCall) -> str:
-    zstd = find_archiver("zstd") if call.container else await search_job_path("zstd", call.variables, call.workspace)
-    return "zstd" if zstd else "gzip"
 
 
 def _is_same_key(first: str, second: str) -> bool:

@@ -21,7 +21,7 @@ from contextlib import suppress
 from glob import glob
 from typing import NoReturn
 
-COMMANDS = ("sudo", "apt-get", "apt")
+COMMANDS = ("sudo", "apt-get", "apt", "timedatectl")
 _SUDO_VALUE_OPTIONS = frozenset("CDRTUghprtu")
 _SUDO_LONG_OPTIONS = {"--user": "u", "--group": "g", "--chdir": "D", "--host": "h", "--prompt": "p"}
 _SUDO_SHELL_OPTIONS = {"--login": "i", "--shell": "s"}
@@ -69,7 +69,26 @@ def _emulate(name: str, arguments: list[str]) -> int:
         user_id, group_id, wrappers = os.environ[OWNERSHIP_VARIABLE].split(":", 2)
         os.environ["PATH"] = ":".join(directory for directory in os.get_exec_path() if directory != wrappers)
         _exec([name, *translate_owners(name, arguments, user_id, group_id)])
+    if name == "timedatectl":
+        return _run_timedatectl([argument for argument in arguments if not argument.startswith("--no-")])
     return _run_sudo(arguments) if name == "sudo" else _run_apt(name, arguments)
+
+
+def _run_timedatectl(arguments: list[str]) -> int:
+    if arguments in ([], ["status"]):
+        return _run(["date", "+Local time: %a %F %T %Z"])
+    if len(arguments) != 2 or arguments[0] != "set-timezone":
+        return report_error("timedatectl", "jobs can use only `status` and `set-timezone ZONE`")
+    zone = arguments[1]
+    source = f"/usr/share/zoneinfo/{zone}"
+    if not os.path.isfile(source):
+        return report_error("timedatectl", f"the time zone {zone} is not installed; check its name, or install tzdata")
+    if REMEDY_VARIABLE in os.environ and may_change_machine():  # only a sandbox has a /etc of its own
+        return _run(["ln", "-sf", source, "/etc/localtime"])
+    with open(os.environ["GITHUB_ENV"], "a") as file:
+        print(f"TZ={zone}", file=file)
+    print(f"timedatectl: {zone} applies from the next step")
+    return 0
 
 
 def translate_owners(name: str, arguments: list[str], user_id: str, group_id: str) -> list[str]:

@@ -22,8 +22,10 @@ from coterie.actions.runner.containers.docker_client import find_system_plugin
 from coterie.actions.runner.containers.engine import NoEngine
 from coterie.actions.runner.containers.job_engine import find_job_engine
 from coterie.actions.runner.job_images.store import UnpackedImage
+from coterie.actions.runner.jobs.environment import COMMANDS_DIR
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
+from coterie.actions.sandbox.hosted_paths import HOSTED_SUPPORT
 from coterie.actions.sandbox.image_programs import read_image_text
 from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation, list_runtime_paths
 from coterie.actions.sandbox.isolation.strict import CERTIFICATE_VARIABLES
@@ -44,6 +46,8 @@ _DRIVER_LIBRARIES: Final = ("libcuda.so*", "libnvidia-*.so*", "libnvcuvid.so*", 
 _MACHINE_VARIABLES: Final = ("PATH", "SHELL", "USER", "LOGNAME", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
 _HEADER_BYTES: Final = 4096
 _File = tuple[str, bytes, int]
+_SUDO: Final = ("/usr/bin/sudo", f'#!/bin/sh\nexec {HOSTED_SUPPORT}/{COMMANDS_DIR}/sudo "$@"\n'.encode(), 0o755)
+"""The image's own is a setuid program, which does not work in a sandbox."""
 
 _locate_libraries = cache(locate_libraries)
 
@@ -64,6 +68,7 @@ def add_image(confinement: Confinement, image: UnpackedImage, settings: SandboxS
     python_kept, python_mirrored, python_files = _describe_python()
     kept = [*tool_caches, *map(os.path.realpath, owners), *python_kept]
     mirrored, files = [*python_mirrored], [*python_files]
+    files.append(_SUDO)
     search_path = settings.env.get("PATH", "")
     for program, paths in _list_programs(confinement, search_path):
         mirrored += (program, os.path.realpath(program), *(ENGINE_PATHS if program.endswith("/podman") else ()))

@@ -28,6 +28,8 @@ JOB_IMAGES_DIR: Final = "job-images"
 UNPACK_S_MAX: Final = 3600.0
 FREE_SHARE: Final = 0.75
 """The share of the free disk space that one image may take."""
+_UNPACKER_VERSION: Final = 1
+"""A change makes machines unpack their images again."""
 _INDEX: Final = "index.json"
 _DESCRIPTION: Final = "image.json"
 
@@ -48,7 +50,7 @@ class ImageIndex(NamedTuple):
 
 def name_image_dir(digest: str, subordinate: tuple[int, ...]) -> str:
     """Return the name of an image's directory. The owners of its files depend on the subordinate IDs."""
-    return f"{digest.partition(':')[2]}-{zlib.crc32(repr(subordinate).encode()):08x}"
+    return f"{digest.partition(':')[2]}-{zlib.crc32(repr(subordinate).encode(), _UNPACKER_VERSION):08x}"
 
 
 class JobImageStore:

@@ -14,9 +14,11 @@ import zlib
 from collections.abc import Iterator
 from typing import Final
 
+from coterie.actions.sandbox.processes.masking import HOSTED_USER
 from coterie.actions.sandbox.processes.users import SubordinateIds, enter_root_namespace
 
 ENTRIES_MAX: Final = 5_000_000
+_ACCOUNTS_BYTES_MAX: Final = 2**20
 _BLOCK_BYTES: Final = 4096
 _WHITEOUT: Final = ".wh."
 _OPAQUE: Final = ".wh..wh..opq"
@@ -108,6 +110,31 @@ def _create(path: str, entry: tarfile.TarInfo, layer: tarfile.TarFile) -> None:
     os.utime(path, (entry.mtime, entry.mtime), follow_symlinks=False)  # Python's and ccache's caches depend on it
 
 
+def _read_accounts(path: str) -> list[list[bytes]]:
+    if not os.path.isfile(path):
+        return []
+    with open(path, "rb") as file:
+        rows = (line.split(b":") for line in file.read(_ACCOUNTS_BYTES_MAX).splitlines())
+    return [row for row in rows if len(row) >= 4 and row[2].isdigit()]
+
+
+def _give_files_to_job() -> None:
+    """Give the files of the image's `runner`, and of its groups, to the job's user, who is root here."""
+    account = next((row for row in _read_accounts("/etc/passwd") if row[0] == HOSTED_USER), None)
+    if account is None:
+        return
+    groups = {int(row[2]) for row in _read_accounts("/etc/group") if HOSTED_USER in row[3].split(b",")}
+    groups.add(int(account[3]))
+    for parent, directories, files in os.walk("/"):
+        for name in (*directories, *files):
+            path = os.path.join(parent, name)
+            status = os.lstat(path)
+            user = 0 if status.st_uid == int(account[2]) else status.st_uid
+            group = 0 if status.st_gid in groups else status.st_gid
+            if (user, group) != (status.st_uid, status.st_gid):
+                os.lchown(path, user, group)
+
+
 def _unpack(root: str, bytes_max: int, subordinate: SubordinateIds, files: list[str]) -> int:
     descriptors = [os.open(file, os.O_RDONLY) for file in files]
     os.umask(0o022)
@@ -119,6 +146,7 @@ def _unpack(root: str, bytes_max: int, subordinate: SubordinateIds, files: list[
     for descriptor in descriptors:
         with open(descriptor, "rb") as file, gzip.open(file) as content, tarfile.open(None, "r|", content) as layer:
             unpacker.apply(layer)
+    _give_files_to_job()
     return unpacker.size_bytes
 
 

@@ -13,8 +13,11 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers import as_root
+from coterie.actions.runner.job_helpers.files import zstd
 from coterie.actions.runner.jobs.hosted_tools import ON_DEMAND, PYTHON_SHIMS_DIR
 from coterie.actions.runner.jobs.package_mirrors import NPM_FILE, PackageMirrors, extract_npm_registries
+from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
+from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
 from coterie.actions.sandbox.isolation.isolation import Confinement
 from coterie.actions.sandbox.isolation.toolchains import (
     append_toolchain_bins,
@@ -30,6 +33,8 @@ COMMANDS_DIR: Final = "commands"
 """The directory in `Workspace.support` whose programs replace those of the machine in a sandbox."""
 LAST_RESORT_DIR: Final = "on-demand"
 """The last directory on a job's PATH, in `Workspace.support`. It has stand-ins for programs that the machine lacks."""
+ARCHIVERS_DIR: Final = "archivers"
+"""Follows it for JavaScript actions, whose caches would otherwise depend on whether the machine has `zstd`."""
 _OWNERSHIP_DIR: Final = "under-sudo"
 _USER_BIN_DIRS: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bin", ".dotnet/tools")
 """The directories under the job's HOME where installers put programs. They are added to PATH."""
@@ -78,6 +83,8 @@ def prepare_job_environment(
     on_demand = _create_shims(
         workspace, LAST_RESORT_DIR, ON_DEMAND, "-m", "coterie.actions.runner.job_helpers.setup.on_demand"
     )
+    if not workspace.image_root:
+        _create_shims(workspace, ARCHIVERS_DIR, zstd.NAMES, "-m", zstd.MODULE)
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
     system_path = f"{path}:{commands}" if level == "host" else f"{commands}:{path}"
@@ -102,6 +109,11 @@ def prepare_job_environment(
             _write_readable(workspace.home, name, text)
     _copy_asdf_versions(workspace)
     return job_env
+
+
+def build_image_path(image_env: Mapping[str, str]) -> str:
+    """Return the part of a job's PATH that can have its image's programs."""
+    return ":".join((*(f"{HOSTED_HOME}/{name}" for name in _USER_BIN_DIRS), image_env.get("PATH") or SEARCH_PATH))
 
 
 def prepare_container_environment(workspace: Workspace, mirrors: PackageMirrors) -> dict[str, str]:

@@ -10,6 +10,7 @@ import errno
 import os
 import sys
 
+from coterie.actions.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE
 from coterie.actions.sandbox.processes.masking import HOSTED_USER
 from coterie.actions.sandbox.processes.system_calls import attach_tree, clone_tree, make_root
 
@@ -35,6 +36,8 @@ ImageLayout = tuple[str, tuple[str, ...], tuple[str, ...], _Pairs, tuple[tuple[s
 - the path, content and mode of new files, and
 - the source and destination of files that are mounted elsewhere.
 """
+_PREPARED_DIR = f"{SUPPORT_DIR}/prepared"
+_COPIED_BYTES_MAX = 2**20
 _ALWAYS_KEPT = ("/dev", "/proc", "/sys", "/tmp", "/var/tmp")
 
 
@@ -48,8 +51,16 @@ def enter_image(overlay: int, layout: ImageLayout, job_paths: list[str], account
     copies = [(target, content, 0o644) for path, target in copied if (content := _read(path))]
     make_root(overlay)
     sys.path[:] = [MACHINE_DIR + path for path in sys.path]  # the image may have another Python at these paths
+    # The job's own directories are about to cover these.
+    prepared: list[str] = [
+        path for path in (HOSTED_HOME, HOSTED_TOOL_CACHE) if path in job_paths and os.path.isdir(path)
+    ]
+    for path in prepared:
+        _attach(clone_tree(os.path.realpath(path)), _PREPARED_DIR + path, is_dir=True)
     for target, tree, is_dir in trees:
         _attach(tree, os.path.realpath(target), is_dir)
+    for path in prepared:
+        _restore_prepared(path)
     copies = [(path, _keep_certificates(path, content), mode) for path, content, mode in copies]
     for number, (path, content, mode) in enumerate((*copies, *created, *_build_account_files(account))):
         try:
@@ -59,6 +70,36 @@ def enter_image(overlay: int, layout: ImageLayout, job_paths: list[str], account
                 raise
             _replace_file(source := f"{SUPPORT_DIR}/files/{number}", content, mode)
             _attach(clone_tree(source), path, is_dir=False)
+
+
+def _restore_prepared(directory: str) -> None:
+    """Add the image's entries to one of the job's directories. An image's tool hides the machine's versions of it.
+
+    Directories are mounted, because they can be huge. Files are copied, because programs replace them by renaming.
+    """
+    for entry in list(os.scandir(_PREPARED_DIR + directory)):
+        path = f"{directory}/{entry.name}"
+        if path == f"{HOSTED_HOME}/work":
+            continue
+        if not entry.is_dir(follow_symlinks=False):
+            _copy_entry(entry, path)
+        elif os.path.isdir(path) and directory != HOSTED_TOOL_CACHE:
+            _restore_prepared(path)
+        else:
+            _attach(clone_tree(entry.path), path, is_dir=True)
+
+
+def _copy_entry(entry: os.DirEntry[str], path: str) -> None:
+    if os.path.isdir(path):  # it has the job's settings
+        return
+    if entry.is_symlink():
+        if os.path.lexists(path):
+            os.unlink(path)
+        os.symlink(os.readlink(entry.path), path)
+    elif entry.stat().st_size > _COPIED_BYTES_MAX:
+        _attach(clone_tree(entry.path), path, is_dir=False)
+    else:
+        _replace_file(path, _read(entry.path), entry.stat().st_mode & 0o777)
 
 
 def _keep_certificates(path: str, content: bytes) -> bytes:

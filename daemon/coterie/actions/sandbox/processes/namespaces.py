@@ -66,6 +66,7 @@ _SHARED_MEMORY_SPARE = 64 * 2**20
 _DEV_SYMLINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stderr": "fd/2", "ptmx": "pts/ptmx"}
 _HOST_PROC_ENTRIES = ("sys", "sysrq-trigger", "irq", "bus")
 _UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
+_PING_SYSCTL = "/proc/sys/net/ipv4/ping_group_range"
 _RESOLV_CONF = "/etc/resolv.conf"
 _RUN_DIR = "/run"
 """A hidden directory that stays writable for jobs with system overlays, which can add servers."""
@@ -106,6 +107,9 @@ def _enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
         _bring_up_loopback()
         with open(_UNPRIVILEGED_PORT_SYSCTL, "w") as file:
             file.write("0")  # let steps and services listen on any port
+        group = subordinate[1] if subordinate and os.geteuid() == 0 else os.getegid()
+        with open(_PING_SYSCTL, "w") as file:
+            file.write(f"{group} {group}")  # `ping` cannot gain a capability in a sandbox
 
 
 def enter_sandbox(

@@ -262,3 +262,18 @@ async def test_unusual_file_names_survive_a_round_trip(harness: RunnerHarness) -
     await run_successfully(harness, make + "- uses: actions/cache/save@v4\n  with: {path: store, key: k}")
     restore = "- uses: actions/cache/restore@v4\n  with: {path: store, key: k}\n"
     await run_successfully(harness, restore + f"- run: cd store && ls -d {names} 'l -> m' hard")
+
+
+@pytest.mark.needs_tool("zstd")
+async def test_caches_do_not_depend_on_the_machines_programs(harness: RunnerHarness) -> None:
+    blob = harness.blobs.put(compress_tar("gzip", make_tar_member("store/old")))
+    harness.store.add_cache(Cache("k0", compute_cache_version(["store"], "gzip"), "/me/it@refs/heads/main", blob, 9))
+    for number, programs in enumerate(("zstd", "", "zstd"), 1):
+        steps = f"""
+- run: mkdir bin; ln -s $(type -P tar gzip {programs}) bin
+- uses: actions/cache@v4
+  with: {{path: store, key: k{number}, restore-keys: k}}
+  env: {{PATH: "${{{{ github.workspace }}}}/bin"}}
+- run: test $(ls store | wc -l) = {number} && touch store/{number}
+"""
+        await run_successfully(harness, steps)

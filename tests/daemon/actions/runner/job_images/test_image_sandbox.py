@@ -2,6 +2,7 @@
 
 import json
 import os
+import tarfile
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +20,10 @@ from coterie.actions.source.tree import pack_for_run
 from coterie.formats.debug_protocol import Data, Exited, OpenShell, ShellOpened
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import DeniedByPolicy
+from coterie_protocols.scheduling.images import list_required_images
+from coterie_protocols.workflow.model import RunOptions
+from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.task_specs import build_job_tasks
 from protocols.builders import key
 from support.container_engine import IMAGE, require_container_engine
 from support.debug_harness import ON_FAILURE, DebugHarness, read_until
@@ -225,3 +230,42 @@ async def test_an_image_keeps_its_zone_its_authorities_and_its_name(tmp_path: Pa
 - run: cd /etc/ssl/certs && grep -x 'own authority' ca-certificates.crt && grep -q BEGIN ca-certificates.crt
 """
     await check(harness, steps)
+
+
+@pytest.mark.needs_tool("slirp4netns")
+async def test_a_job_has_what_the_image_prepared_for_runner_and_its_changes_are_discarded(tmp_path: Path) -> None:
+    owner = {"uid": 1001, "gid": 1001, "mode": 0o700}
+    prepared = build_layer(
+        file("etc/passwd", "root:x:0:0::/root:/bin/sh\nrunner:x:1001:1001::/home/runner:/bin/sh\n"),
+        *(file(path, type=tarfile.DIRTYPE, **owner) for path in ("home/runner", "opt/rustup")),
+        file("home/runner/.local/bin/crawl", "#!/bin/sh\n", **owner),
+        file("home/runner/.bashrc", "own", **owner),
+        file("home/runner/work/it/it/stale"),
+        file("opt/hostedtoolcache/go/1.0/x64.complete"),
+        file("usr/bin/sudo", "#!/bin/sh\nexit 1", mode=0o4755),
+        file("usr/share/zoneinfo/Asia/Tokyo", "zone"),
+    )
+    harness = await make_harness(tmp_path, [build_system(), prepared])
+    steps = """
+- run: |
+    set -x
+    crawl
+    test "$(cat ~/.bashrc)" = own -a ! -e stale -a -O /opt/rustup
+    mkdir /opt/rustup/new
+    mv ~/.bashrc ~/.local
+    rm ~/.local/bin/crawl "$RUNNER_TOOL_CACHE/go/1.0/x64.complete"
+    /usr/bin/sudo timedatectl set-timezone Asia/Tokyo
+    grep zone /etc/localtime
+    "$COTERIE_PYTHON" -c 'from socket import *; socket(AF_INET, SOCK_DGRAM, IPPROTO_ICMP)'
+"""
+    for _ in range(2):
+        await check(harness, steps)
+
+
+def test_a_job_with_a_container_does_not_wait_for_the_image() -> None:
+    job = {"runs-on": "any", "steps": [{"run": "true"}]}
+    plan = plan_workflow(
+        "a.yml", json.dumps({"on": "workflow_dispatch", "jobs": {"a": job, "b": {**job, "container": "c"}}})
+    )
+    tasks = build_job_tasks(plan.jobs, {}, RunOptions(images={"any": "id"}))
+    assert [task.id for task in tasks if list_required_images(task.labels)] == ["a"]

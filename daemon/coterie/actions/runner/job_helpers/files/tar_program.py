@@ -3,6 +3,7 @@
 import fcntl
 import os
 import re
+import shlex
 import signal
 import subprocess
 from collections.abc import Generator, Mapping, Sequence
@@ -10,9 +11,9 @@ from contextlib import contextmanager, suppress
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
 
+from coterie.actions.runner.job_helpers.files.zstd import find_zstd
 from coterie_protocols.errors import UserError
 
-_COMPRESSORS: Final = {"zstd": "zstd -T0", "gzip": "gzip"}
 _BLOCK_BYTES: Final = 512
 _PIPE_BYTES: Final = 1024 * 1024
 _READ_OPTIONS: Final = ("-P", "--file=-", "--read-full-records", "--record-size=256K")
@@ -50,9 +51,14 @@ class TarMember(NamedTuple):
     owner: str = ""
 
 
+def _find_compressor(compression: str) -> tuple[str, ...]:
+    return (*find_zstd(), "-T0") if compression == "zstd" else (compression,)
+
+
 def create_archive(archive: str, compression: str, options: Sequence[str]) -> None:
     """Create an archive of the files that `options` name. Raise UserError on failure."""
-    with _run(("tar", "-P", f"--use-compress-program={_COMPRESSORS[compression]}", "-cf", archive, *options)):
+    compressor = shlex.join(_find_compressor(compression))
+    with _run(("tar", "-P", f"--use-compress-program={compressor}", "-cf", archive, *options)):
         pass
 
 
@@ -130,7 +136,8 @@ def start_extraction(archive: str, compression: str, options: Sequence[str]) -> 
 @contextmanager
 def _decompress(archive: str, compression: str) -> Generator[IO[bytes]]:
     """Yield a pipe with the decompressed archive."""
-    with open(archive, "rb") as file, _run((compression, "-d"), file, subprocess.PIPE) as decompressor:
+    command = (*_find_compressor(compression), "-d")
+    with open(archive, "rb") as file, _run(command, file, subprocess.PIPE) as decompressor:
         assert decompressor.stdout is not None
         _enlarge_pipe(decompressor.stdout)
         yield decompressor.stdout
