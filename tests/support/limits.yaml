@@ -10,6 +10,7 @@ Workflows:
     Nested calls of reusable workflows, below the top-level workflow
   coterie_protocols.workflow.planning.calls:CALLED_WORKFLOWS_MAX: Reusable workflows that one workflow calls
   coterie_protocols.workflow.syntax.triggers:INPUTS_MAX: Inputs of `workflow_dispatch`
+  coterie.features.relay.records.dispatches:HOURLY_DISPATCHES_MAX: Runs that the jobs of a repository dispatch in an hour
   coterie_protocols.workflow.expressions.lexer:SOURCE_CHARS_MAX: Length of an expression
   coterie_protocols.workflow.expressions.values:RESULT_CHARS_MAX:
     What one expression builds, including intermediate results and the input of `fromJSON`

@@ -10,6 +10,7 @@ import pytest
 from coterie import Client
 from coterie.engine.executor import step_state
 from coterie_protocols.errors import UserError
+from support.cli_runner import run_command
 from support.real_daemon import ThreeDaemonCluster, run_coterie, until
 
 pytestmark = pytest.mark.daemons
@@ -96,6 +97,25 @@ def test_local_runs_keep_their_own(tmp_path) -> None:
     for count in (1, 2):
         result = run_coterie("run", write_counter(tmp_path, "prices", f"grep -x {count} data/count"), home=tmp_path)
         assert result.code == 0, result.stdout + result.stderr
+
+
+def test_it_survives_when_every_machine_frees_all_that_it_can(cluster, tmp_path, monkeypatch, capsys) -> None:
+    founder = cluster.founder
+    run = founder.submit(write_counter(tmp_path, "kept"))
+    for daemon in cluster.daemons:
+        daemon.wait_for_run(run, lambda document: document["finality"] == "final", WAIT_S_MAX)
+    monkeypatch.setattr("coterie.cluster.retention.eviction.GRACE_PERIOD_MS", 0)
+    monkeypatch.setattr("coterie.features.state.retention.GRACE_PERIOD_MS", 0)
+    for daemon in cluster.daemons:
+        daemon.stop()
+        freed = run_command(
+            capsys, "disk", "free", "--data-dir", str(daemon.data_dir), "--socket", str(daemon.socket), "900TB"
+        )
+        assert re.match(r"deleted [1-9]", freed.out), freed
+    for daemon in cluster.daemons:
+        daemon.start().wait_until_ready()
+    founder.wait_until_finished(founder.submit(write_counter(tmp_path, "kept")), WAIT_S_MAX)
+    assert read_count(founder, "kept", tmp_path / "a") == 2
 
 
 def test_a_killed_writer_is_continued(cluster, tmp_path) -> None:

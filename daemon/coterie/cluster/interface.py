@@ -74,6 +74,10 @@ class RunViews(Protocol):
         """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
         ...
 
+    def open_artifact(self, prefix: str, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
+        ...
+
     def render_metrics(self) -> bytes:
         """Return the daemon's metrics in the Prometheus text format."""
         ...
@@ -133,10 +137,6 @@ class Daemon(RunViews, Protocol):
 
     def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         """Return the artifacts that a run has produced so far. May raise NotFound."""
-        ...
-
-    def open_artifact(self, prefix: str, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
         ...
 
     async def submit(self, request: SubmitRequest, source: Path | None = None) -> RunView:

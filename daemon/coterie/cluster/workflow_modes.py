@@ -44,7 +44,7 @@ def get_mode(modes: Mapping[str, str], path: str) -> Mode:
     return cast(Mode, mode) if mode in get_args(Mode) else "off"
 
 
-def _runs_here(modes: Mapping[str, str], path: str) -> bool:
+def runs_here(modes: Mapping[str, str], path: str) -> bool:
     return get_mode(modes, path) in ("run", "moved")
 
 
@@ -58,7 +58,7 @@ def require_running_here(node: Node, run: Run) -> None:
     if origin is None or provenance is None or not provenance.is_fetched or origin.event.startswith("pull_request"):
         return
     file = get_file_name(origin.file[1])
-    if not _runs_here(read_modes(node, provenance.repository_id), file):
+    if not runs_here(read_modes(node, provenance.repository_id), file):
         raise NotAllowed(
             f"{file} no longer runs here, so this run could replace a newer deployment",
             "reject or cancel the run, and deploy from the forge",
@@ -102,7 +102,7 @@ async def write_modes(node: Node, repository_id: str, modes: Mapping[str, str]) 
     for run in node.runs.unfinished:
         if run.origin is not None and run.submission is not None and run.origin.repository_id == repository_id:
             file = get_file_name(run.origin.file[1])
-            if _runs_here(before, file) != _runs_here(after, file):
+            if runs_here(before, file) != runs_here(after, file):
                 switched[file] = max(switched.get(file, 0), run.submission.header.lamport)
     await update_notes(node, build_topic(repository_id, SWITCHED), {file: str(at) for file, at in switched.items()})
     await update_notes(node, build_topic(repository_id, MODES), modes)

@@ -1,8 +1,10 @@
 """The interface through which services and features read the replicated state and request changes to it."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
+
+import trio
 
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.ops import Note, Register, RunId, Saved, Submit, TriggerKey, Unregister
@@ -25,6 +27,8 @@ from coterie_protocols.stimuli import (
 
 NOTES_PER_OP_MAX: Final = 64
 """The number of notes per op, limited so that the op fits in an event."""
+_RECHECK_S: Final = 0.1
+"""Events that change no run do not wake the watchers of a peer."""
 
 
 class Node:
@@ -49,6 +53,13 @@ class Node:
         self.changes = ChangeNotifier[RunId | None]()
         """The IDs of runs as they change. None indicates a change to members, their liveness or the clock."""
         self._request, self._deliver, self._pack_plan = request, deliver, pack_plan
+
+    async def wait_for_events(self, events: Collection[Cid]) -> None:
+        """Wait until the events and their ancestors are in the clock. The caller must limit the time."""
+        with self.changes.watch() as changes:
+            while not self.log.has_events(events):
+                with trio.move_on_after(_RECHECK_S):
+                    await changes.wait()
 
     async def submit(self, op: Submit) -> RunId:
         """Submit a run and return its ID once it is durable. Raise UserError on failure."""

@@ -307,6 +307,7 @@ def _parse_saved(fields: Fields) -> Saved:
         claim=event_cid_from_text_untrusted(fields.raw("claim")),
         caches=fields.items("caches", CACHES_MAX, _parse_cache),
         has_state=fields.flag("state"),
+        deleted=fields.items("deleted", CACHES_MAX, _parse_cache) if fields.has("deleted") else (),
     )
 
 

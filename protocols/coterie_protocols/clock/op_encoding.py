@@ -134,6 +134,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "claim": op.claim,
                 "caches": _caches_to_value(op.caches),
                 "state": op.has_state,
+                **({"deleted": _caches_to_value(op.deleted)} if op.deleted else {}),
             }
         case Done():
             return _done_to_value(op)

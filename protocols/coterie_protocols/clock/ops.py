@@ -224,6 +224,7 @@ class Saved:
     claim: Cid
     caches: tuple[Cache, ...] = ()
     has_state: bool = False
+    deleted: tuple[Cache, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

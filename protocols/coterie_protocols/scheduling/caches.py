@@ -2,11 +2,11 @@
 
 Caches are immutable: a job does not save a cache if it finds one for the key. The newest cache for a key still wins,
 because a cache whose blob no longer exists on any machine must not block its key forever. The oldest caches are evicted
-first.
+first. A deletion counts as an entry, so that it is never evicted or pruned before the caches that it hides.
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Cache, Done, Saved
@@ -20,6 +20,14 @@ _BUCKETS: Final = 4096
 
 _CacheOrder = tuple[int, Cid, int, int]
 """(Lamport time, event, op index, position in the op)."""
+
+
+class CacheEntry(NamedTuple):
+    """The save or the deletion of a cache."""
+
+    header: Header
+    cache: Cache
+    is_deletion: bool = False
 
 
 class BlobFingerprints:
@@ -55,7 +63,8 @@ class CacheIndex:
 
     def __init__(self, caches_max: int = CACHES_MAX) -> None:
         self._caches_max = caches_max
-        self._saved: dict[_CacheOrder, tuple[Header, Cache]] = {}
+        self._saved: dict[_CacheOrder, CacheEntry] = {}
+        self._deleted: set[Cache] = set()
         self._tasks: dict[Cache, str] = {}
         self.early: set[tuple[Cid, Cid]] = set()
         """The claim and the blob of each cache that was published before its job's result."""
@@ -74,11 +83,20 @@ class CacheIndex:
     def add_result(self, header: Header, index: int, op: Done | Saved) -> None:
         """Record the caches of a job, regardless of its status."""
         for position, cache in enumerate(op.caches):
-            self._saved[header.lamport, header.cid, index, position] = header, cache
+            self._saved[header.lamport, header.cid, index, position] = CacheEntry(header, cache)
             self._tasks[cache] = op.task
             if isinstance(op, Saved):
                 self.early.add((op.claim, cache.blob))
             self._restorable = None
+        if isinstance(op, Saved):
+            for position, cache in enumerate(op.deleted, len(op.caches)):
+                self._saved[header.lamport, header.cid, index, position] = CacheEntry(header, cache, is_deletion=True)
+                self._deleted.add(cache)
+                self._restorable = None
+
+    def is_deleted(self, cache: Cache, authority: Authority) -> bool:
+        """Return whether a cache was deleted, and has not been saved again."""
+        return cache in self._deleted and cache not in self.get_restorable(authority)
 
     @property
     def removable(self) -> tuple[Cache, ...]:
@@ -88,7 +106,7 @@ class CacheIndex:
     def get_restorable(self, authority: Authority) -> tuple[Cache, ...]:
         """Return the caches that jobs can restore, newest first."""
         if self._restorable is None or self._restorable[0] is not authority:
-            self._restorable = authority, self._select_restorable(authority)
+            self._restorable = authority, tuple(entry.cache for entry in self.list_saves(authority))
         return self._restorable[1]
 
     def list_with_tasks(self, authority: Authority) -> list[tuple[Cache, str]]:
@@ -97,21 +115,25 @@ class CacheIndex:
 
     def find_author(self, blob: Cid) -> PeerId | None:
         """Return a member that has saved a blob as a cache."""
-        return next((header.author for header, cache in reversed(self._saved.values()) if cache.blob == blob), None)
+        saves = (entry for entry in reversed(self._saved.values()) if not entry.is_deletion)
+        return next((entry.header.author for entry in saves if entry.cache.blob == blob), None)
 
     def get_events(self, authority: Authority) -> set[Cid]:
-        """Return the events that saved the restorable caches."""
+        """Return the events that saved the restorable caches, and those of the current deletions."""
         blobs = {cache.blob for cache in self.get_restorable(authority)}
-        return {order[1] for order, (_, cache) in self._saved.items() if cache.blob in blobs}
+        saves = {entry.header.cid for entry in self._saved.values() if entry.cache.blob in blobs}
+        return saves | {entry.header.cid for entry in self._select_current(authority)}
 
-    def _select_restorable(self, authority: Authority) -> tuple[Cache, ...]:
-        newest: dict[tuple[str, str, str], Cache] = {}
+    def list_saves(self, authority: Authority) -> list[CacheEntry]:
+        """Return the entries of the restorable caches, newest first."""
+        return [entry for entry in reversed(self._select_current(authority)) if not entry.is_deletion]
+
+    def _select_current(self, authority: Authority) -> list[CacheEntry]:
+        newest: dict[tuple[str, str, str], CacheEntry] = {}
         for order in sorted(self._saved):
-            header, cache = self._saved[order]
-            if authority.had_role(header, "work"):
-                key = cache.key, cache.version, cache.scope
+            entry = self._saved[order]
+            if authority.had_role(entry.header, "work"):
+                key = entry.cache.key, entry.cache.version, entry.cache.scope
                 newest.pop(key, None)
-                newest[key] = cache
-        for key in list(newest)[: -self._caches_max]:
-            del newest[key]
-        return tuple(reversed(newest.values()))
+                newest[key] = entry
+        return list(newest.values())[-self._caches_max :]

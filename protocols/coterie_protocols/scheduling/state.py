@@ -90,7 +90,7 @@ class State:
         self._authority_ops: list[AuthorityOp] = []
         self._runs: dict[RunId, Run] = {}
         self.groups = ConcurrencyGroups()
-        self._caches = CacheIndex()
+        self.cache_index = CacheIndex()
         self._triggers = TriggerDeduplicator()
         self._registrations = RegistrationIndex(clock)
         self._notes = NoteIndex()
@@ -245,7 +245,7 @@ class State:
                 touched |= self._apply_op(event.header, index, op)
                 continue
             if isinstance(op, Done | Saved):
-                self._caches.add_result(event.header, index, op)
+                self.cache_index.add_result(event.header, index, op)
             if self.keeps_pruned_runs and run is not None and not self.is_partial:
                 self._apply_to_archived(run, event.header, index, op)
         return touched | self._propagate_changes({id for id, _ in touched})
@@ -331,7 +331,7 @@ class State:
             referenced
             | self._notes.get_events()
             | self._get_sequence_events()
-            | self._caches.get_events(self.authority)
+            | self.cache_index.get_events(self.authority)
             | self._registrations.get_shared_events()
         )
 
@@ -394,7 +394,7 @@ class State:
         )
 
     def _apply_op(self, header: Header, index: int, op: Op) -> set[Touched]:
-        self._caches.add_other_references(get_referenced_blobs(op))
+        self.cache_index.add_other_references(get_referenced_blobs(op))
         match op:
             case Genesis() | Join() | Rules() | Remove() | SetRoles() | SetSuccessor() | RecoveryKey() | Unknown():
                 return set()
@@ -427,9 +427,9 @@ class State:
             case Expand():
                 self._permissions.automatic_cancels.add_expansion(header, op)
             case Done():
-                self._caches.add_result(header, index, op)
+                self.cache_index.add_result(header, index, op)
             case Saved():
-                self._caches.add_result(header, index, op)
+                self.cache_index.add_result(header, index, op)
                 if not op.has_state:
                     return set()
             case Claim() | Release() | Cancel() | Discard():
@@ -595,29 +595,25 @@ class State:
 
     def references_blob(self, blob: Cid) -> bool:
         """Return whether any event references a blob other than as a cache."""
-        return self._caches.has_other_reference(blob)
+        return self.cache_index.has_other_reference(blob)
 
     @property
     def removable_caches(self) -> tuple[Cache, ...]:
         """All caches ever saved whose blobs have no other reference, whether or not they can be restored."""
-        return self._caches.removable
+        return self.cache_index.removable
 
     @property
     def caches(self) -> tuple[Cache, ...]:
         """The caches that jobs can restore, newest first."""
-        return self._caches.get_restorable(self.authority)
-
-    def list_caches_with_tasks(self) -> list[tuple[Cache, str]]:
-        """Return `caches`, each with the id of the task that saved it."""
-        return self._caches.list_with_tasks(self.authority)
+        return self.cache_index.get_restorable(self.authority)
 
     def has_early_cache(self, claim: Cid, blob: Cid) -> bool:
         """Return whether an attempt has published a cache before its result."""
-        return (claim, blob) in self._caches.early
+        return (claim, blob) in self.cache_index.early
 
     def find_cache_author(self, blob: Cid) -> PeerId | None:
         """Return a member that has saved a blob as a cache."""
-        return self._caches.find_author(blob)
+        return self.cache_index.find_author(blob)
 
     def digest(self) -> str:
         """Return the hex SHA-256 hash of the members, runs and registrations.

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from random import Random
 
-from coterie_protocols.clock.ops import Artifact, Cache
+from coterie_protocols.clock.ops import Artifact, Cache, Saved
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.scheduling.caches import CacheIndex
 from protocols.builders import PLAN, EventBuilder, claim, done, run_of, submit
@@ -34,7 +34,7 @@ def test_oldest_caches_are_evicted_and_can_be_saved_again() -> None:
         save_cache(pen, key, size)
     for seed in range(5):
         observer = Observer(pen.coterie)
-        observer.state._caches = CacheIndex(caches_max=2)
+        observer.state.cache_index = CacheIndex(caches_max=2)
         observer.receive_all(pen.events, Random(seed))
         assert [(cache.key, cache.size_bytes) for cache in observer.state.caches] == [("b", 4), ("a", 3)]
 
@@ -47,3 +47,21 @@ def test_blob_referenced_elsewhere_is_not_removable_with_a_cache() -> None:
     caches = (Cache("a", "v", "refs/heads/main", artifact, 1), Cache("b", "v", "refs/heads/main", alone, 1))
     pen.write(1, replace(done(run, at), artifacts=(Artifact("built", artifact, 1),), caches=caches))
     assert [cache.blob for cache in observe(pen).state.removable_caches] == [alone]
+
+
+def test_a_deletion_hides_earlier_saves_in_any_order_and_is_retained() -> None:
+    pen = EventBuilder()
+    pen.join(4, "observe")
+    for key in "abc":
+        save_cache(pen, key)
+    c, b, a = observe(pen).state.caches
+    run = run_of(pen.write(1, submit()))
+    held = pen.write(1, claim(run))
+    deletion = pen.write(1, Saved(run, "t", held.cid, deleted=(a, b)))
+    pen.write(4, Saved(run, "t", held.cid, deleted=(c,)))
+    save_cache(pen, "b")
+    for seed in range(5):
+        observer = Observer(pen.coterie)
+        observer.receive_all(pen.events, Random(seed))
+        assert observer.state.caches == (b, c)
+        assert deletion.cid in observer.state.get_retained_events()

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from itertools import filterfalse, takewhile
 
+from coterie_protocols.clock.people import Person
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.task_facts import list_requesters
@@ -31,6 +32,12 @@ def list_causers(run: Run, replica: ReplicaQueries) -> tuple[PeerId, ...]:
     causers = [*list_requesters(run.submission.op), *(runs.get_owners(run) if run.submission.op.rerun else ())]
     causers += (owner for attempt in _iter_unfetched(run, replica) for owner in runs.get_owners(attempt))
     return tuple(dict.fromkeys(causers))
+
+
+def list_causing_people(run: Run, git: RunMetadata, replica: ReplicaQueries) -> tuple[str, ...]:
+    """Return the `upstream_people` of the runs that follow `run`, whose metadata is `git`."""
+    people = (item.to_approver() for item in replica.runs.list_all_initiators(run) if isinstance(item, Person))
+    return (*git.upstream_people, *people)
 
 
 def list_non_pollers(run: Run, replica: ReplicaQueries) -> list[str]:

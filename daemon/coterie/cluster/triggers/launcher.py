@@ -8,7 +8,7 @@ import structlog
 
 from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.runs.lineage import list_causers, list_non_pollers
+from coterie.cluster.runs.lineage import list_causers, list_causing_people, list_non_pollers
 from coterie.cluster.runs.submission import apply_event_context, plan_submission
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -17,7 +17,7 @@ from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, get_repository_identity
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
-from coterie_protocols.clock.people import UNKNOWN_USER, Person
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient, NotFound, TryLater
@@ -70,9 +70,7 @@ class WorkflowLauncher:
         repositories = replica.coterie.repositories
         git = git.with_requester(" ".join(list_causers(upstream, replica)) if upstream else "")
         if upstream is not None and start.plan is not None:
-            initiators = replica.runs.list_all_initiators(upstream)
-            people = (item.to_approver() for item in initiators if isinstance(item, Person))
-            git = git.with_upstream_people((*self._read_plan(start.plan).git.upstream_people, *people))
+            git = git.with_upstream_people(list_causing_people(upstream, cause, replica))
         if upstream is not None:
             git = git if repositories.is_fetched(upstream) else git.without_fetch()
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)

@@ -32,7 +32,7 @@ def build_workflow_run_event(
     head_sha = get_string_at(payload, "pull_request", "head", "sha") or git.sha
     title = get_string_at(payload, "pull_request", "title") or get_string_at(payload, "head_commit", "message")
     id_, number = to_numeric_id(runs.get_original(run).id), git.run_number
-    workflow_id = to_numeric_id(f"{git.repository}:{plan.file}")
+    workflow_id = compute_workflow_id(git.repository, plan.file)
     workflow_run: dict[str, Json] = {
         "id": id_,
         "name": plan.name,
@@ -65,6 +65,10 @@ def build_workflow_run_event(
         # GitHub omits this. The built-in checkout needs it to recognize the untrusted code that started a chain.
         event["first_workflow_run"] = payload.get("first_workflow_run") or payload.get("workflow_run")
     return event
+
+
+def compute_workflow_id(full_name: str, path: str) -> int:
+    return to_numeric_id(f"{full_name}:{path}")
 
 
 def get_repository_identity(payload: Mapping[str, Json]) -> dict[str, Json]:

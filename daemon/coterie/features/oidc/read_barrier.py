@@ -4,7 +4,6 @@ After `ReadBarrier.wait`, the clock has every event that a quorum had stored whe
 quorums share a voter. A member that is cut off, was paused or was restored therefore cannot act on older state.
 """
 
-from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -23,8 +22,6 @@ from coterie_protocols.names import Cid
 HEADS_SERVICE: Final = "heads"
 QUORUM_WAIT_S_MAX: Final = 10.0
 _RETRY_S: Final = 0.5
-_RECHECK_S: Final = 0.1
-"""Events that change no run do not wake the watchers of a peer."""
 
 
 class VoterHeads(BaseModel):
@@ -69,7 +66,7 @@ class ReadBarrier:
             with suppress(Unreachable, trio.BrokenResourceError):  # the error names the voters that did not respond
                 reply = await self._request(voter)
                 if not reply.abstains:
-                    await wait_for_events(self.node, reply.heads)
+                    await self.node.wait_for_events(reply.heads)
                     restored_by_voter[voter] = reply.is_restored
                     if has_enough_votes(voters, restored_by_voter):
                         nursery.cancel_scope.cancel()
@@ -89,11 +86,3 @@ class ReadBarrier:
         node = self.node
         is_restored, abstains = node.finality.is_restored(node.me), bool(node.finality.missing_voters)
         return VoterHeads(heads=node.log.heads, is_restored=is_restored, abstains=abstains)
-
-
-async def wait_for_events(node: Node, events: Collection[Cid]) -> None:
-    """Wait until the events and their ancestors are in the clock. The caller must limit the time."""
-    with node.changes.watch() as changes:
-        while not node.log.has_events(events):
-            with trio.move_on_after(_RECHECK_S):
-                await changes.wait()

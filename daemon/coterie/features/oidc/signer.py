@@ -17,7 +17,7 @@ from coterie.actions.runner.plans import RunPlanCache
 from coterie.cluster.oidc_signers import get_issuer, list_signers, read_keys
 from coterie.features.oidc.claims import ClaimResolver, require_eligible_run
 from coterie.features.oidc.keys import KeyFile
-from coterie.features.oidc.read_barrier import ReadBarrier, wait_for_events
+from coterie.features.oidc.read_barrier import ReadBarrier
 from coterie.features.relay.handshake import receive_message, send_message
 from coterie.node.interface import Node
 from coterie.node.ports.relay import find_audience_problem
@@ -88,7 +88,7 @@ class Signer:
         node = self.node
         if problem := find_audience_problem(request.audience):
             raise NotAllowed(problem)
-        await wait_for_events(self.node, request.heads)
+        await self.node.wait_for_events(request.heads)
         run, claim = self._find_attempt(member, request)
         require_eligible_run(node, run)  # before this machine downloads anything for the run
         task = node.runs.describe_attempt(run, claim)

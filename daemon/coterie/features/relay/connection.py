@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
+from functools import partial
+from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote, urlsplit
 
@@ -22,6 +24,7 @@ from coterie.features.relay.git.git_relay import GitRelay
 from coterie.features.relay.git.lfs_relay import LFS_PATH, LfsRelay
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.job_quota import JobQuota
+from coterie.features.relay.records.call import RecordCall, RecordHandler
 from coterie.features.relay.ref_rules import RefRules
 from coterie.features.relay.upstream import Upstream, require_unambiguous_path
 from coterie.forge.client.responses import ApiError, is_denied
@@ -36,6 +39,8 @@ _API_PATH: Final = re.compile(r"/api/(v1|v3|uploads|graphql)(/.*|)")
 _OTHER_REPOSITORY: Final = re.compile(r"/repos/([\w.-]+/[\w.-]+)(/.+|)", re.ASCII)
 _SHARED_REPOSITORY: Final = re.compile(rf"{SHARED_PATH}/([\w.-]+/[\w.-]+)", re.ASCII)
 _READ_CONTENTS: Final = {"contents": "read"}
+_OLDEST_SERVER: Final = {"installed_version": "3.0.0"}
+"""`gh workflow run` needs the version of an Enterprise Server, which a private one shows only with a credential."""
 _LINK: Final = re.compile(r"<[^>?]*")
 
 
@@ -46,6 +51,7 @@ class RelayConnection:
     rules: RefRules
     is_active: Callable[[], bool]
     quota: JobQuota = field(default_factory=JobQuota)
+    records: RecordHandler | None = None
     _resources: AsyncExitStack = field(default_factory=AsyncExitStack)
 
     async def serve(self, stream: trio.abc.Stream) -> None:
@@ -85,24 +91,7 @@ class RelayConnection:
             return await GitRelay(await self._open_shared(shared[1]), upstream).handle(request, match[2])
         own_authorization = "" if has_token else request.headers.get("authorization", "")
         if api := self._parse_api_path(request):
-            base_url, path = api
-            if has_token:
-                self.quota.require(self.rules.api_authorization, "/graphql" if self._is_graphql(*api) else path)
-            prefix = f"/repos/{grant.repository.full_name}/".lower()
-            if has_token and f"{path}/".lower().startswith(prefix):
-                own_path = path[len(prefix) - 1 :].rstrip("/")
-                response = await ApiRelay(self.rules, upstream).handle(request, base_url, own_path)
-            elif has_token and self._is_graphql(base_url, path) and not self._is_native:
-                from coterie.features.relay.api.graphql_relay import GraphQLRelay  # slow to import
-
-                response = await GraphQLRelay(self.rules, upstream).handle(request)
-            elif has_token and request.method not in ("GET", "HEAD") and not self._is_native:
-                raise RelayError(f"the job's token is limited to the repository {grant.repository.full_name}")
-            elif has_token and not self._is_native and (public := await self._read_public(request, upstream, *api)):
-                response = public
-            else:
-                authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
-                response = await upstream.forward(request, base_url, path, authorization)
+            response = await self._call_api(request, upstream, *api)
             if _is_gh(request) and grant.host:  # it would send the redirected request to the relay too
                 response = await upstream.follow_download(request, response, grant.host)
             return _localize_links(request, response)
@@ -123,6 +112,39 @@ class RelayConnection:
             raise RelayError(f"{grant.repository.name} is not on a forge, so the job's token works only with git", 404)
         origin = f"{server.scheme}://{server.netloc.rpartition('@')[2]}"
         return await upstream.forward(request, origin, request.path, own_authorization)
+
+    async def _call_api(self, request: HttpRequest, upstream: Upstream, base_url: str, path: str) -> Response:
+        grant = self.rules.grant
+        forward = partial(upstream.forward, request, base_url, path)
+        authorization = request.headers.get("authorization", "")
+        if not grant.is_presented(request):
+            return await forward(authorization)
+        prefix = f"/repos/{grant.repository.full_name}/".lower()
+        is_own = f"{path}/".lower().startswith(prefix)
+        own_path = path[len(prefix) - 1 :].rstrip("/")
+        if is_own and self.records and grant.job:
+            call = RecordCall(request, own_path, base_url, grant.job, self.rules, upstream, self.quota)
+            response = await self.records(call)
+            if response is not None:
+                return response
+        if self._is_native and _is_gh(request):  # it comes here only for the records, and could ask the forge itself
+            return await forward(authorization)
+        is_graphql = self._is_graphql(base_url, path)
+        self.quota.require(self.rules.api_authorization, "/graphql" if is_graphql else path)
+        if is_own:
+            return await ApiRelay(self.rules, upstream).handle(request, base_url, own_path)
+        if self._is_native:
+            return await forward(authorization)
+        if is_graphql:
+            from coterie.features.relay.api.graphql_relay import GraphQLRelay  # slow to import
+
+            return await GraphQLRelay(self.rules, upstream).handle(request)
+        if request.method not in ("GET", "HEAD"):
+            raise RelayError(f"the job's token is limited to the repository {grant.repository.full_name}")
+        response = await self._read_public(request, upstream, base_url, path) or await forward("")
+        if path == "/meta" and response.status != HTTPStatus.OK and _is_gh(request):
+            return build_json_response(_OLDEST_SERVER)
+        return response
 
     async def _open_shared(self, full_name: str) -> RefRules:
         """Return the rules for fetching another repository's actions. Raise RelayError unless they are shared."""

@@ -17,11 +17,18 @@ from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
 from coterie.forge.shared_actions import SharingRepositories
+from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.names import Cid, PeerId
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.job_authority import JobAuthority
 from coterie_protocols.workflow.authority.token_permissions import Permissions, has_permission
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 CREATED_COMMITS_MAX: Final = 100
 TAG_LOCK_S_MAX: Final = 300.0
+TICKET_PARAMETER: Final = "coterie-ticket"
 OWN_TOKEN_HINT: Final = (
     "give this step a token of your own, stored with `coterie secret set NAME` or, for Dependabot's runs, with "
     "`coterie secret set NAME --dependabot`"
@@ -48,6 +55,19 @@ class CreatedCommits:
 
     def __contains__(self, commit: str) -> bool:
         return commit in self._ids
+
+
+@dataclass(frozen=True, slots=True)
+class RelayedJob:
+    """The attempt that a relay serves, which runs on `member`. The clock has confirmed the provenance in `git`."""
+
+    member: PeerId
+    run: Run
+    task: TaskSpec
+    claim: Cid
+    submission: Submission
+    git: RunMetadata
+    authority: JobAuthority
 
 
 async def _allow_push() -> None:
@@ -79,6 +99,7 @@ class Grant:
     """Raises RelayError if a push would continue a loop. See `loops.py`."""
     spend_write: Callable[[], None] = lambda: None
     """Counts an API write, or raises RelayError if it would use the reserve for results. See `job_quota.py`."""
+    job: RelayedJob | None = None
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
     reads_shared_actions: bool = False
@@ -108,8 +129,14 @@ class Grant:
         finally:
             self.tag_lock.release()
 
+    def issue_ticket(self, path: str) -> str:
+        """Return a value that replaces the job's token for reading one path."""
+        return hmac.new(self.job_token.encode(), path.encode(errors="replace"), "sha256").hexdigest()
+
     def is_presented(self, request: HttpRequest) -> bool:
-        """Return whether a request carries the job's token, as a bearer token, user name or password."""
+        """Return whether a request carries the job's token, as a ticket, bearer token, user name or password."""
+        if request.method == "GET" and (ticket := request.query.get(TICKET_PARAMETER)):
+            return hmac.compare_digest(ticket.encode(errors="replace"), self.issue_ticket(request.path).encode())
         scheme, _, value = request.headers.get("authorization", "").partition(" ")
         candidates = [value.strip().encode()]
         if scheme.lower() == "basic":
@@ -129,6 +156,11 @@ class Grant:
         if issues == pulls or self.repository.visibility == "public":
             return ""
         return "pull-requests" if issues else "issues"
+
+    @property
+    def reads_actions(self) -> bool:
+        """Whether the job may list runs, artifacts and caches, as anyone may in a public repository."""
+        return self.repository.visibility == "public" or has_permission(self.permissions, "actions", "read")
 
     def require(self, scope: str, level: str) -> None:
         if not has_permission(self.permissions, scope, level):

@@ -31,6 +31,7 @@ class RelayReply(BaseModel):
     problem: str = ""
     permissions: dict[str, str] = {}
     remote: str = ""
+    serves_records: bool = False
     token: str = Field(default="", repr=False)
     """An installation token, if the relay has a GitHub App."""
 

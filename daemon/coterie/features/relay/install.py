@@ -5,6 +5,8 @@ from functools import partial
 from coterie.features.host import FeatureHost
 from coterie.features.relay.handshake import RELAY_SERVICE
 from coterie.features.relay.issuer import RelayTokenIssuer
+from coterie.features.relay.records.cache_deletion import DELETION_SERVICE, CacheDeleter
+from coterie.features.relay.records.routes import RecordRoutes
 from coterie.features.relay.server import RelayServer
 
 
@@ -21,4 +23,8 @@ def install(host: FeatureHost) -> None:
     )
     repositories.app_subscribers.append(partial(setattr, relay, "app"))
     host.streams.register(RELAY_SERVICE, relay.handle_stream)
-    host.extensions.job_tokens = RelayTokenIssuer(relay, host.streams)
+    issuer = RelayTokenIssuer(relay, host.streams)
+    host.extensions.job_tokens = issuer
+    deleter = CacheDeleter(host.node, host.streams, issuer.tokens)
+    host.streams.register(DELETION_SERVICE, deleter.handle_stream)
+    relay.records = RecordRoutes(host, deleter).answer

@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 import trio
@@ -27,6 +27,8 @@ class RelayTokenIssuer:
 
     server: RelayServer
     streams: MemberStreams
+    tokens: list[str] = field(default_factory=list[str], repr=False)
+    """The tokens of the running jobs."""
 
     @asynccontextmanager
     async def issue(
@@ -55,10 +57,19 @@ class RelayTokenIssuer:
             if not reply.token:  # the stream only determines when an installation token is revoked
                 await resources.aclose()
             request.token = supplied or reply.token or TOKEN_PREFIX + secrets.token_hex(20)
+            self.tokens.append(request.token)
+            resources.callback(self.tokens.remove, request.token)
             forward = partial(relays.forward, request)
             has_forge = provenance.host_type in DIALECTS
             token = JobToken(
-                request.token, reply.permissions, reply.remote, forward, has_forge, reply.problem, bool(supplied)
+                request.token,
+                reply.permissions,
+                reply.remote,
+                forward,
+                has_forge,
+                reply.problem,
+                bool(supplied),
+                serves_records=reply.serves_records,
             )
             yield token if reply.remote else None
 

@@ -22,10 +22,11 @@ from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.cluster.repository_records import record_job_edit
 from coterie.features.relay.connection import RelayConnection
 from coterie.features.relay.git.push_recorder import PushRecorder
-from coterie.features.relay.grant import CreatedCommits, Grant, RelayError
+from coterie.features.relay.grant import CreatedCommits, Grant, RelayedJob, RelayError
 from coterie.features.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
 from coterie.features.relay.job_quota import JobQuota
 from coterie.features.relay.loops import LoopGuard, find_detection_time
+from coterie.features.relay.records.call import RecordHandler
 from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.client.api import GitHubApi, http_client
 from coterie.forge.client.write_budget import WriteBudgets
@@ -74,6 +75,7 @@ class RelayServer:
     staging_dir: Path
     app: AppKey | None = None
     budgets: WriteBudgets = field(default_factory=WriteBudgets)
+    records: RecordHandler | None = None
     _quota: JobQuota = field(default_factory=JobQuota)
     _tag_locks: dict[str, trio.Lock] = field(default_factory=dict[str, trio.Lock])
     _jobs: BoundedCache[str, tuple[CreatedCommits, JobConnections]] = field(
@@ -95,7 +97,8 @@ class RelayServer:
                 return
             remote = _strip_credentials(grant.url)
             remote = remote.removesuffix(".git") if grant.host else remote  # as actions/checkout writes it
-            reply = RelayReply(permissions=dict(grant.permissions), remote=remote)
+            serves_records = self.records is not None and grant.reads_actions
+            reply = RelayReply(permissions=dict(grant.permissions), remote=remote, serves_records=serves_records)
             async with http_client() as http:
                 installation = await self._find_installation(grant, http)
                 if not request.token:
@@ -109,7 +112,9 @@ class RelayServer:
                 await send_message(stream, reply)
                 rules = self._limit_writes(RefRules(grant, http, self.staging_dir), is_app=installation is not None)
                 self._quota.watch(http)
-                connection = RelayConnection(rules, lambda: self._find_task(member, request) is not None, self._quota)
+                connection = RelayConnection(
+                    rules, lambda: self._find_task(member, request) is not None, self._quota, self.records
+                )
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(pushes.keep_renewing)
                     await connection.serve(stream)
@@ -162,6 +167,7 @@ class RelayServer:
         )
         grant = replace(
             grant,
+            job=RelayedJob(member, run, task, request.claim, submission, git, authority),
             reads_shared_actions=authority.reads_shared_actions,
             sharing=SharingRepositories(self.node, self.find_access),
             is_dependabot=authority.origin == "dependabot",

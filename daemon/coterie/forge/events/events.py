@@ -44,6 +44,7 @@ class RepositoryEvent:
     title: str = ""
     actor_id: str = ""
     has_unconfirmed_actor: bool = False
+    upstream_people: tuple[str, ...] = ()
 
     def caused_by(self, account: Json) -> "RepositoryEvent":
         """Return the event with a forge's account as its actor, or with UNKNOWN_USER if the forge named none."""

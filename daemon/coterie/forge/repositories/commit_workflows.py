@@ -414,7 +414,7 @@ class CommitWorkflows:
             | RunMetadata(repository=repository.full_name)
             | build_repository_facts(self.subscription.bound_names)
             | RunMetadata(default_branch=repository.default_branch, actor=event.actor)
-            | optional.drop_empty()
+            | optional.drop_empty().with_upstream_people(event.upstream_people)
         )
 
     async def _archive_commit(self, commit: str, ref: str, workflow: str, event: str = "") -> Cid:

@@ -6,7 +6,7 @@ poller replaces the note with its answer. The note's key ends with the member's 
 
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import structlog
@@ -46,7 +46,7 @@ _REQUEST, _RUN, _ERROR = "request ", "run ", "error "
 log = structlog.get_logger(__name__)
 
 
-def _generate_nonce() -> str:
+def generate_nonce() -> str:
     return secrets.token_hex(8)
 
 
@@ -56,6 +56,19 @@ class DispatchRequest(BaseModel):
     path: str
     ref: str
     inputs: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class DispatchCause:
+    """Who asks for a dispatch. Policies must allow all `requesters`. The `subject` identifies the event."""
+
+    requesters: tuple[PeerId, ...]
+    actor: str
+    actor_id: str = ""
+    has_unconfirmed_actor: bool = False
+    person: Person | None = None
+    upstream_people: tuple[str, ...] = ()
+    subject: str = field(default_factory=generate_nonce)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +82,11 @@ class Dispatcher:
 
     async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
         """Run a workflow at the current head of a ref. Raise UserError on failure."""
-        request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), _generate_nonce()
+        request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), generate_nonce()
         node = self.sync.starter.node
         try:
             if (subscription := await self.subscribe(repository_id)) is not None:
-                return await self._start(subscription, request, nonce, node.me)
+                return await self._start(subscription, request, self._build_cause(node.me, nonce))
         except (ApiError, GitReadError) as error:
             if self.is_leader(repository_id):
                 raise
@@ -99,10 +112,16 @@ class Dispatcher:
         self, person: Person, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]
     ) -> RunId:
         """Like `dispatch`, but never through the poller: the member that vouches for a person must write the op."""
+        cause = DispatchCause((self.sync.replica.me,), person.login, person.id, person=person)
+        return await self.dispatch_here(repository_id, DispatchRequest(path=path, ref=ref, inputs=inputs), cause)
+
+    async def dispatch_here(self, repository_id: str, request: DispatchRequest, cause: DispatchCause) -> RunId:
         if (subscription := await self.subscribe(repository_id)) is None:
             raise NotFound("repository not found")
-        request = DispatchRequest(path=path, ref=ref, inputs=inputs)
-        return await self._start(subscription, request, _generate_nonce(), self.sync.replica.me, person)
+        return await self._start(subscription, request, cause)
+
+    def _build_cause(self, member: PeerId, nonce: str) -> DispatchCause:
+        return DispatchCause((member,), self.sync.replica.members.get_name(member), subject=nonce)
 
     async def run(self) -> None:
         """Answer the requests for the repositories that this machine polls, until cancelled."""
@@ -136,26 +155,18 @@ class Dispatcher:
         subscription = await self.subscribe(repository_id)
         if subscription is None or len(data := blobs.read_bytes(blob)) > REQUEST_BYTES_MAX:
             raise NotAllowed("the poller cannot serve the request", "see: coterie repository list")
-        return await self._start(subscription, DispatchRequest.model_validate_json(data), nonce, PeerId(member))
+        cause = self._build_cause(PeerId(member), nonce)
+        return await self._start(subscription, DispatchRequest.model_validate_json(data), cause)
 
-    async def _start(
-        self,
-        subscription: Subscription,
-        request: DispatchRequest,
-        nonce: str,
-        member: PeerId,
-        person: Person | None = None,
-    ) -> RunId:
+    async def _start(self, subscription: Subscription, request: DispatchRequest, cause: DispatchCause) -> RunId:
         for _ in range(PLACEMENTS_MAX - 1):
             try:
-                return await self._start_at_head(subscription, request, nonce, member, person)
+                return await self._start_at_head(subscription, request, cause)
             except OutdatedTransition as error:
                 log.info("reading a ref again for a dispatch", workflow=request.path, reason=error.message)
-        return await self._start_at_head(subscription, request, nonce, member, person)
+        return await self._start_at_head(subscription, request, cause)
 
-    async def _start_at_head(
-        self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId, person: Person | None
-    ) -> RunId:
+    async def _start_at_head(self, subscription: Subscription, request: DispatchRequest, cause: DispatchCause) -> RunId:
         name = subscription.repository.name
         async with self.sync.states.setdefault(subscription.repository.id, SyncState(subscription)).lock:
             git = await subscription.fetch(())
@@ -180,11 +191,21 @@ class Dispatcher:
         text = (await workflows.read_files(refs[ref])).get(request.path)
         if text is None or not workflows.is_enabled(request.path, text):
             raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
-        actor = person.login if person else self.sync.replica.members.get_name(member)
-        event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=member)
-        event = replace(event, actor_id=person.id) if person else event
+        event = RepositoryEvent(
+            name=DISPATCH,
+            subject=cause.subject,
+            ref=ref,
+            commit=refs[ref],
+            actor=cause.actor,
+            payload={},
+            inputs=request.inputs,
+            requester=" ".join(cause.requesters),
+            actor_id=cause.actor_id,
+            has_unconfirmed_actor=cause.has_unconfirmed_actor,
+            upstream_people=cause.upstream_people,
+        )
         op = await workflows.build_run(request.path, await complete_event(subscription, git, event))
-        op = replace(op, person=person)
+        op = replace(op, person=cause.person)
         await self.sync.wait_for_confirmation(subscription.repository, ref, refs[ref])
         return await self.sync.starter.automatic.submit(place_at_commit(self.sync.replica, op, ref, refs[ref]))
 

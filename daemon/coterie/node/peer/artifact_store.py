@@ -39,6 +39,7 @@ class BlobArtifactStore:
         fetch: Callable[[Cid, int, bool], Awaitable[None]] | None = None,
         put_file: Callable[[Path], Cid] | None = None,
         publish: Callable[[Cache], Awaitable[None]] | None = None,
+        is_deleted: Callable[[Cache], bool] = lambda _: False,
     ) -> None:
         self._blobs = blobs
         self._run = run
@@ -50,7 +51,15 @@ class BlobArtifactStore:
         self._artifact_sizes: dict[Cid, int] = {}
         self._unavailable: set[Cid] = set()
         self.added_artifacts: tuple[Artifact, ...] = ()
-        self.added_caches: tuple[Cache, ...] = ()
+        self._is_deleted = is_deleted
+        self._added_caches: tuple[Cache, ...] = ()
+        self._published: set[Cache] = set()
+
+    @property
+    def added_caches(self) -> tuple[Cache, ...]:
+        """The result must not list a cache that a job has deleted since, because that would bring it back."""
+        deleted = set(filter(self._is_deleted, self._published))
+        return tuple(cache for cache in self._added_caches if cache not in deleted)
 
     def list_artifacts(self) -> tuple[Artifact, ...]:
         """Return the run's artifacts: those of finished jobs and those added by this attempt."""
@@ -96,11 +105,13 @@ class BlobArtifactStore:
             return
         if len(self.added_caches) == CACHES_MAX:
             raise UserError(f"a job can save at most {CACHES_MAX} caches")
-        self.added_caches = (*self.added_caches, cache)
+        self._added_caches = (*self.added_caches, cache)
+        self._published.discard(cache)
 
     async def publish_cache(self, cache: Cache) -> None:
         if self._publish is not None and cache in self.added_caches:
             await self._publish(cache)
+            self._published.add(cache)
 
     def put_file(self, path: Path) -> Cid:
         """Store a file durably, using constant memory."""

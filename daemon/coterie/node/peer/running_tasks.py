@@ -229,6 +229,7 @@ class RunningTasks:
             fetch=fetch,
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
             publish=lambda cache: self.record_save(Saved(task.run, task.task, task.claim, (cache,))),
+            is_deleted=self.replica.coterie.is_cache_deleted,
         )
 
     def _find_artifacts(self, task: StartTask, name: str) -> tuple[Artifact, ...]:

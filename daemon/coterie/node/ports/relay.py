@@ -64,6 +64,8 @@ class JobToken:
     is_supplied: bool = False
     identity: IdentitySource | str = ""
     """The source of the job's OpenID Connect tokens, or the reason why its run gets none."""
+    serves_records: bool = False
+    """Whether the relay shows this job the coterie's runs, which the forge does not know."""
 
 
 class TokenIssuer(Protocol):

@@ -13,6 +13,7 @@ from coterie_protocols.membership.entries import Member
 from coterie_protocols.replica.members.group_keys import GroupKeys
 from coterie_protocols.replica.members.issuer_key import IssuerKey
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
+from coterie_protocols.scheduling.caches import CacheEntry
 from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.triggers.registrations import Registration
@@ -58,7 +59,14 @@ class CoterieQueries:
 
     def list_caches_with_tasks(self) -> list[tuple[Cache, str]]:
         """Return `caches`, each with the id of the task that saved it."""
-        return self._state.list_caches_with_tasks()
+        return self._state.cache_index.list_with_tasks(self._state.authority)
+
+    def list_cache_saves(self) -> list[CacheEntry]:
+        """Return `caches`, each with the event that saved it."""
+        return self._state.cache_index.list_saves(self._state.authority)
+
+    def is_cache_deleted(self, cache: Cache) -> bool:
+        return self._state.cache_index.is_deleted(cache, self._state.authority)
 
     @property
     def removable_caches(self) -> tuple[Cache, ...]:

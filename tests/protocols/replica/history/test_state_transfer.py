@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.decisions import SetVoters
-from coterie_protocols.clock.ops import Cache, Claim, Note, Rerun, Submit
+from coterie_protocols.clock.ops import Cache, Claim, Note, Rerun, Saved, Submit
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.effects import (
     Disconnect,
@@ -19,6 +19,7 @@ from coterie_protocols.effects import (
     SendPartialSnapshot,
     StartTask,
 )
+from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.replica.history import partial_snapshots, pruning
 from coterie_protocols.replica.history.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
 from coterie_protocols.stimuli import PeerDisconnected, RetentionUpdated
@@ -265,7 +266,9 @@ def test_snapshot_includes_caches_and_notes() -> None:
     before = pen.write(WORKER, submit())
     claim_event = pen.write(WORKER, claim(run_of(before)))
     saved = Cache("linux-deps", "v1", "refs/heads/main", PLAN, 5)
-    pen.write(WORKER, replace(done(run_of(before), claim_event), caches=(saved,)))
+    deleted = replace(saved, key="deleted", blob=blob_cid_from_digest(bytes(32)))
+    pen.write(WORKER, replace(done(run_of(before), claim_event), caches=(saved, deleted)))
+    pen.write(WORKER, Saved(run_of(before), "t", claim_event.cid, deleted=(deleted,)))
     for _ in range(5):
         ended = pen.write(WORKER, submit())
         pen.write(WORKER, done(run_of(ended), pen.write(WORKER, claim(run_of(ended)))))

@@ -157,7 +157,7 @@ async def open_gateway(
     if not token.value.startswith(TOKEN_PREFIX):  # the forge accepts it directly
         config.trace.block("the use of its token cannot be observed")
     job_config = replace(config.with_token(token.value), base_env=env, host_urls=urls)
-    needs_gh = may_call_api and token.value.startswith(TOKEN_PREFIX)
+    needs_gh = may_call_api and (token.value.startswith(TOKEN_PREFIX) or token.serves_records)
     with listener.socket, open_gh_config(config.workspace, token.value) if needs_gh else nullcontext() as gh:
         async with trio.open_nursery() as nursery:
             forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX), config.trace)

@@ -1,0 +1,158 @@
+"""The routes for workflows, runs and artifacts. A handler returns None for what only the forge can have."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import urlencode
+
+import trio
+
+from coterie.actions.runner.service.http import Response, build_json_response
+from coterie.features.relay.api.api_relay import ApiRelay
+from coterie.features.relay.grant import TICKET_PARAMETER, RelayError
+from coterie.features.relay.records.call import PAGE_SIZE_MAX, Document, RecordCall
+from coterie.features.relay.records.history import History, Workflow
+from coterie.features.relay.records.run_filters import matches_query
+from coterie.features.relay.upstream import read_json
+from coterie.formats.artifact_file import compute_artifact_id
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.clock.ops import Artifact
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.workflow.authority.token_permissions import has_permission
+
+FORGE_PAGES_MAX: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class RunRecords:
+    history: History
+
+    async def list_workflows(self, call: RecordCall) -> Response:
+        own = await self.history.list_workflows(call.grant.repository)
+        others = await _list_on_forge(call, "workflows", own)
+        return call.paginate("workflows", [*map(Workflow.describe, own), *others])
+
+    async def get_workflow(self, call: RecordCall, name: str) -> Response | None:
+        workflow = await self.history.find_workflow(call.grant.repository, name)
+        return workflow and build_json_response(workflow.describe())
+
+    async def list_runs(self, call: RecordCall) -> Response:
+        own = await self.history.list_workflows(call.grant.repository)
+        runs = [*await self._select_runs(call, ""), *await _list_on_forge(call, "workflow_runs", own)]
+        return call.paginate("workflow_runs", sorted(runs, key=_read_creation_time, reverse=True))
+
+    async def list_workflow_runs(self, call: RecordCall, name: str) -> Response | None:
+        workflow = await self.history.find_workflow(call.grant.repository, name)
+        return workflow and call.paginate("workflow_runs", await self._select_runs(call, workflow.path))
+
+    async def get_run(self, call: RecordCall, number: str) -> Response | None:
+        for run in self.history.iter_runs(call.grant.repository, number=int(number)):
+            if document := await self._describe_run(call, run):
+                return build_json_response(document)
+        return None
+
+    async def list_artifacts(self, call: RecordCall) -> Response:
+        return await self._list_artifacts(call, self.history.iter_runs(call.grant.repository))
+
+    async def list_run_artifacts(self, call: RecordCall, number: str) -> Response | None:
+        runs = list(self.history.iter_runs(call.grant.repository, number=int(number)))
+        return await self._list_artifacts(call, runs) if runs else None
+
+    async def download_artifact(self, call: RecordCall, number: str) -> Response | None:
+        """Redirect as GitHub does. Its toolkit requires that, and follows the redirect without the token."""
+        for run in self.history.iter_runs(call.grant.repository):
+            await trio.lowlevel.checkpoint()
+            for artifact in self._get_artifacts(run):
+                if compute_artifact_id(artifact) != int(number):
+                    continue
+                download = self.history.host.daemon.open_artifact(run.id, artifact.name)
+                chunks = await call.upstream.resources.enter_async_context(download)
+                if TICKET_PARAMETER in call.query:
+                    return Response(HTTPStatus.OK, {"content-type": "application/zip"}, chunks)
+                ticket = call.grant.issue_ticket(call.request.path.rstrip("/"))
+                return Response(HTTPStatus.FOUND, {"location": f"{call.url}?{TICKET_PARAMETER}={ticket}"})
+        return None
+
+    async def _select_runs(self, call: RecordCall, path: str) -> list[Document]:
+        selected: list[Document] = []
+        status = call.query.get("status")
+        for run in self.history.iter_runs(call.grant.repository, path=path):
+            await trio.lowlevel.checkpoint()
+            if status and status not in self.history.describe_status(run).values():
+                continue
+            document = await self._describe_run(call, run)
+            if document and matches_query(document, call.query):
+                selected.append(document)
+            if len(selected) >= call.needed_count:
+                break
+        return selected
+
+    async def _describe_run(self, call: RecordCall, run: Run) -> Document | None:
+        document = await self.history.describe(call.grant.repository, run)
+        if document is None:
+            return None
+        url = call.build_url(f"runs/{document['id']}")
+        return {**document, "url": url, "artifacts_url": f"{url}/artifacts", "jobs_url": f"{url}/jobs"}
+
+    async def _list_artifacts(self, call: RecordCall, runs: Iterable[Run]) -> Response:
+        selected: list[Document] = []
+        for run in runs:
+            await trio.lowlevel.checkpoint()
+            artifacts = [item for item in self._get_artifacts(run) if call.query.get("name", "") in ("", item.name)]
+            if artifacts and (document := await self._describe_run(call, run)):
+                selected += (_describe_artifact(call, artifact, document) for artifact in artifacts)
+            if len(selected) >= call.needed_count:
+                break
+        return call.paginate("artifacts", sorted(selected, key=_read_creation_time, reverse=True))
+
+    def _get_artifacts(self, run: Run) -> list[Artifact]:
+        return [artifact for artifact in self.history.host.node.runs.get_artifacts(run) if artifact.size_bytes]
+
+
+def _describe_artifact(call: RecordCall, artifact: Artifact, run: Document) -> Document:
+    number = compute_artifact_id(artifact)
+    return {
+        "id": number,
+        "name": artifact.name,
+        "size_in_bytes": artifact.size_bytes,
+        "archive_download_url": call.build_url(f"artifacts/{number}/zip"),
+        "expired": False,
+        "created_at": format_rfc3339(artifact.created_ms),
+        "updated_at": format_rfc3339(artifact.created_ms),
+        "expires_at": None,
+        "workflow_run": {
+            "id": run["id"],
+            "repository_id": run["repository"].get("id"),
+            "head_repository_id": run["head_repository"].get("id"),
+            "head_branch": run["head_branch"],
+            "head_sha": run["head_sha"],
+        },
+    }
+
+
+def _read_creation_time(item: Document) -> float:
+    text = item.get("created_at") or item.get("started_at")  # Gitea has only the latter
+    return datetime.fromisoformat(text).timestamp() if text else 0.0
+
+
+async def _list_on_forge(call: RecordCall, key: str, own: Sequence[Workflow]) -> list[Document]:
+    """Return the forge's items for the same request, except those of the workflows that run here."""
+    items: list[Document] = []
+    if not has_permission(call.grant.permissions, "actions", "read"):
+        return items
+    for page in range(1, FORGE_PAGES_MAX + 1):
+        call.quota.require(call.rules.api_authorization, call.path)
+        request = call.request.with_query(urlencode({**call.query, "per_page": PAGE_SIZE_MAX, "page": page}))
+        response = await ApiRelay(call.rules, call.upstream).handle(request, call.forge_url, call.path)
+        if response.status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):  # it has no Actions, or hides them
+            break
+        if response.status != HTTPStatus.OK:
+            raise RelayError(f"the forge answered with status {response.status}; try again", HTTPStatus.BAD_GATEWAY)
+        for item in (await read_json(response)).get(key) or ():
+            if not any(workflow.is_called(item.get("path", "").partition("@")[0]) for workflow in own):
+                items.append(item)
+        if 'rel="next"' not in response.headers.get("link", "") or len(items) >= call.needed_count:
+            break
+    return items
